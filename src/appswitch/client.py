@@ -213,7 +213,7 @@ class Client:
         except SwitchError as error:
             raise ApiError(str(error)) from None
         if found is None:
-            home = control.home(self._option, os.environ, uid)
+            home = control.run_dir_for(self._option, os.environ, uid)
             raise ApiError(f"no switch is up in {home}: start one with `appswitch up`")
         with found:
             return found.run_dir

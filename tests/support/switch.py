@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from appswitch.control.client import TIMEOUT, Connection
+from appswitch.control.client import TIMEOUT, ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
@@ -93,11 +93,11 @@ class Switch:
             return connection.request(request)["result"]
 
     @contextlib.contextmanager
-    def _connect(self) -> Iterator[Connection]:
+    def _connect(self) -> Iterator[ControlConnection]:
         with socket.socket(socket.AF_UNIX) as sock:
             sock.settimeout(TIMEOUT)
             sock.connect(str(self.run_dir / "control.sock"))
-            yield Connection(sock, RunDir(str(self.run_dir)))
+            yield ControlConnection(sock, RunDir(str(self.run_dir)))
 
     def services(self, who: str | None = None, port: int | None = None) -> list[Row]:
         """Rows of `appswitch services`, all or those of a name or virtual IP and a port."""
@@ -263,7 +263,7 @@ class Switch:
         try:
             with self._connect() as connection:  # as `appswitch down --force`, without a process for it
                 connection.request(ControlRequest(op="down", force=True))
-                connection.wait_end()
+                connection.wait_closed()
         except (OSError, SwitchError) as error:
             problems.append(f"the switch does not go down: {error}")
         problems += [f"process {pid} of the switch outlived `down`" for pid in _unended(watched)]

@@ -28,7 +28,7 @@ class Session:
 
     def __init__(self, state: StateDir, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
         self.state, self._sock, self._on_lines = state, sock, on_lines
-        self._incoming = wire.Incoming(MAX_MESSAGE)
+        self._incoming = wire.MessageReader(MAX_MESSAGE)
         self._sent = self._answered = 0
         self.rows: list[InstanceStatus] = []
         self.file = self.warning = ""

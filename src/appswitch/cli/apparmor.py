@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from pathlib import Path
 
-from appswitch.cli.main import show, tell
+from appswitch.cli.main import print_result, print_status
 from appswitch.cli.options import Command, UsageError, Values
 from appswitch.control.errors import SwitchError
 from appswitch.linux import apparmor
@@ -16,15 +16,15 @@ _PROFILE_DIR = Path("/etc/apparmor.d")
 
 
 def main(values: Values) -> int:
-    if values.words not in (["install"], ["remove"], ["show"]):
+    if values.args not in (["install"], ["remove"], ["show"]):
         raise UsageError("expected one subcommand: appswitch apparmor install | remove | show")
-    [action], command = values.words, apparmor.command_path()
+    [action], command = values.args, apparmor.command_path()
     try:
         text = apparmor.profile(command)
     except ValueError as error:
         raise SwitchError(f"{error}: install AppSwitch in another directory") from None
     if action == "show":
-        return show(text.rstrip())
+        return print_result(text.rstrip())
     if os.geteuid() != 0:
         root_command = f"{apparmor.install_command().removesuffix('install')}{action}"
         raise SwitchError(f"only root can change AppArmor profiles: run `{root_command}`")
@@ -45,15 +45,17 @@ def _install(file: Path, text: str, command: str) -> int:
         raise SwitchError(f"AppArmor did not load the profile ({error}): check `aa-status`, or run appswitch as root")
     file.write_text(text, encoding="utf-8")
     file.chmod(0o644)
-    return tell(f"Installed and loaded {file}. {command} can now create user namespaces.")
+    return print_status(f"Installed and loaded {file}. {command} can now create user namespaces.")
 
 
 def _remove(file: Path) -> int:
     if not file.exists():
-        return tell(f"{file} is not installed.")
+        return print_status(f"{file} is not installed.")
     error = _run_parser("--remove", file.read_text(encoding="utf-8", errors="replace"))
     file.unlink()
-    return tell(f"Removed {file}." + (f" It could not be unloaded ({error}); a reboot does that." if error else ""))
+    return print_status(
+        f"Removed {file}." + (f" It could not be unloaded ({error}); a reboot does that." if error else "")
+    )
 
 
 def _run_parser(option: str, text: str) -> str:
@@ -78,6 +80,6 @@ command that you run it with, and to what that command starts. Other Python prog
 
 install writes the profile to {_PROFILE_DIR} and loads it; remove undoes that. Both need root.
 The deb runs them for you.""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

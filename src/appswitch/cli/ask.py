@@ -17,19 +17,19 @@ T = TypeVar("T")
 _MAX_ATTEMPTS = 3
 
 
-def switch(values: Values, *, own: bool = False) -> client.Connection:
+def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnection:
     """Connect to the switch that the command line selects. Raises SwitchError if none is up.
 
     With `own`, do not fall back to root's switch when the user has none.
     """
     uid, option = os.geteuid(), values.one("--run-dir")
-    run_dir = client.home(option, os.environ, uid)
+    run_dir = client.run_dir_for(option, os.environ, uid)
     connection = client.connect(run_dir, uid=uid) if own else client.find(option, os.environ, uid)
     if connection is None:
         hint = f"; the previous switch's log is {run_dir.last_log}" if os.path.exists(run_dir.last_log) else ""
         if reason := last_failure.read(run_dir):
             hint = f"; the previous switch stopped because {reason}{hint}"
-        if run_dir == paths.own(os.environ, uid) and (denial := which_switch.access_denial(uid)):
+        if run_dir == paths.user_run_dir(os.environ, uid) and (denial := which_switch.access_denial(uid)):
             hint += f"; {denial}"
         raise SwitchError(
             f"no switch is up in {run_dir}: start one with `appswitch up`, or a program with `appswitch run`{hint}"
@@ -44,14 +44,14 @@ def ask(values: Values, request: ControlRequest) -> Any:
 
 def ask_for_json(values: Values, request: ControlRequest) -> str:
     """Like `ask`, but return the result as JSON text, which the switch has indented by two spaces."""
-    return _with_retries(values, lambda connection: connection.document(request))
+    return _with_retries(values, lambda connection: connection.request_json(request))
 
 
-def _with_retries(values: Values, send: Callable[[client.Connection], T]) -> T:
+def _with_retries(values: Values, send: Callable[[client.ControlConnection], T]) -> T:
     for _ in range(_MAX_ATTEMPTS):
         try:
-            with switch(values) as connection:
+            with connect_switch(values) as connection:
                 return send(connection)
-        except client.Ended as error:
+        except client.Disconnected as error:
             last_error = error
     raise last_error

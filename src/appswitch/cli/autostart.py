@@ -50,7 +50,7 @@ def launch(command: Sequence[str], run_dir: str, timeout: float) -> tuple[subpro
     notices = [
         _unit_warning(unit) if unit is not None and not detached else "",
         logout_warning(run_dir),
-        which_switch.access_denial(uid) if run_dir == paths.own(os.environ, uid).path else "",
+        which_switch.access_denial(uid) if run_dir == paths.user_run_dir(os.environ, uid).path else "",
     ]
     return result, "; ".join(filter(None, notices))
 

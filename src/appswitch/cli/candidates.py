@@ -48,7 +48,7 @@ def find(command: Command, before: Sequence[str], last: str) -> tuple[Candidates
         word = rest.pop(0)
         name, equals, value = word.partition("=")
         if options_ended or not word.startswith("-"):
-            values.words.append(word)
+            values.args.append(word)
             options_ended |= not command.mixed
         elif word == "--":
             options_ended = True
@@ -61,11 +61,11 @@ def find(command: Command, before: Sequence[str], last: str) -> tuple[Candidates
     name, equals, _ = last.partition("=")
     if equals and name in options and not options_ended:
         return _for_option(options[name])._replace(prefix=f"{name}="), values
-    if not options_ended and (last.startswith("-") or not command.words):
+    if not options_ended and (last.startswith("-") or not command.takes_args):
         return Candidates(
             {each.name: each.help for each in options.values() if each.many or not values.flag(each.name)}
         ), values
-    return _for_argument(command, values.words), values
+    return _for_argument(command, values.args), values
 
 
 def _for_option(option: Option) -> Candidates:

@@ -9,7 +9,7 @@ from pathlib import Path
 from appswitch.cli import candidates, which_switch
 from appswitch.cli.ask import ask
 from appswitch.cli.candidates import FILES, HOSTS, PROGRAMS, TAGS, Candidates
-from appswitch.cli.main import COMMANDS, show
+from appswitch.cli.main import COMMANDS, print_result
 from appswitch.cli.options import Command, Option, UsageError, Values, either
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ListPrograms, ListServices
@@ -23,10 +23,10 @@ _SWITCH_TIMEOUT = 10
 def main(values: Values) -> int:
     if values.flag("--words"):
         signal.alarm(_SWITCH_TIMEOUT)  # SIGALRM terminates this process
-        return show("\n".join(complete(values.words or [""])))
-    if len(values.words) != 1 or (shell := Path(values.words[0]).name.lower()) not in SHELLS:
+        return print_result("\n".join(complete(values.args or [""])))
+    if len(values.args) != 1 or (shell := Path(values.args[0]).name.lower()) not in SHELLS:
         raise UsageError(f"name the shell: {either(SHELLS)}")
-    return show(script(shell).rstrip())
+    return print_result(script(shell).rstrip())
 
 
 def script(shell: str) -> str:
@@ -78,6 +78,6 @@ The packages install the scripts. Otherwise add a line to the shell's start-up f
     source <(appswitch completion bash)  # ~/.bashrc
     source <(appswitch completion zsh)   # ~/.zshrc, after compinit
     appswitch completion fish | source   # ~/.config/fish/config.fish""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -19,11 +19,11 @@ _NULL_DEFAULTS = {"egress", "egress-gateway", "gateway-connections", "per-user",
 
 
 def main(values: Values) -> int:
-    if values.words != ["show"]:
+    if values.args != ["show"]:
         raise UsageError("missing subcommand: appswitch config show")
     uid = os.geteuid()
     config = collect(values, os.environ, uid)
-    run_dir = client.home(values.one("--run-dir"), os.environ, uid)
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     try:
         membership = startup.last_membership(config, run_dir, uid)
     except SwitchError as error:
@@ -67,6 +67,6 @@ A setting that `up` would reject is an error here too, with its location. FROM i
 restores from its last start: see `appswitch up --help`.
 
 JSON: [{{name, value (a text, a list for what may be repeated, or null), from}}].""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -28,10 +28,10 @@ _FLAT_NOTICE = (
 
 
 def main(values: Values) -> int:
-    if len(values.words) != 2 or values.words[0] not in ("install", "uninstall") or values.words[1] not in ENGINES:
+    if len(values.args) != 2 or values.args[0] not in ("install", "uninstall") or values.args[1] not in ENGINES:
         raise UsageError(f"expected install or uninstall, and an engine: {', '.join(ENGINES)}")
     try:
-        _configure_engine(values, values.words[1], adding=values.words[0] == "install")
+        _configure_engine(values, values.args[1], adding=values.args[0] == "install")
     except Refusal as refusal:
         raise SwitchError(str(refusal)) from None
     except BrokenPipeError:
@@ -96,7 +96,7 @@ def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, 
     runc = shutil.which(runc_option or "runc", path=path) or shutil.which(runc_option or "crun", path=path)
     if runc is None or os.path.basename(runc) == install.RUNTIME:
         raise SwitchError("runc is not found: install it or crun, or give its path with --runc")
-    run_dir = client.home(values.one("--run-dir"), os.environ, 0)
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, 0)
     paths.check_path(run_dir)
     try:
         client.require(run_dir, {"containers": "containers"})
@@ -125,6 +125,6 @@ COMMAND = Command(
 Run it as root. It shows what it changes, and keeps all other settings. It does not restart the engine. Afterwards:
 
     docker run -d --runtime appswitch --name web nginx""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -39,7 +39,7 @@ _OLD_SETTINGS_WARNING = (
 
 def main(values: Values) -> int:
     notify_socket = os.environ.pop("NOTIFY_SOCKET", "")
-    run_dir = client.home(values.one("--run-dir"), os.environ, os.geteuid())
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, os.geteuid())
     # A signal that arrives during startup is queued in the pipe.
     signal_pipe, wakeup_fd = os.pipe()
     os.set_blocking(wakeup_fd, False)
@@ -108,7 +108,7 @@ def _stop_if_unused(run_dir: RunDir) -> bool:
                 connection.request(StopSwitch(force=False))
             except client.Refused:
                 return False
-            connection.wait_end()
+            connection.wait_closed()
     return True
 
 

@@ -10,17 +10,17 @@ from appswitch.cli.checks import (
     NOTE,
     OK,
     PROBLEM,
-    Facts,
     Finding,
+    HostFacts,
     containers,
+    end_to_end,
     generators,
     host,
     network,
     of_sentence,
     policy,
-    trial,
 )
-from appswitch.cli.main import leave_out_features
+from appswitch.cli.main import disable_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
 from appswitch.cli.settings import sources, startup
@@ -31,7 +31,7 @@ from appswitch.launch import confine
 
 #: The name of each function is the `check` value in the output.
 _CHECKS = (
-    *(host.kernel, generators.generators, host.permissions, host.switch, trial.run, host.disk, policy.policy),
+    *(host.kernel, generators.generators, host.permissions, host.switch, end_to_end.run, host.disk, policy.policy),
     *(containers.containers, network.resolver, network.addresses, network.ports, network.tunnel),
     network.firewall,
 )
@@ -40,7 +40,7 @@ _CHECKS = (
 def main(values: Values) -> int:
     if confine.is_nested():
         raise SwitchError("a program under AppSwitch does not see the host's network: run `appswitch doctor` outside")
-    leave_out_features()
+    disable_features()
     findings = list(_run_checks(values))
     rows = []
     for check, finding in findings:
@@ -53,7 +53,7 @@ def main(values: Values) -> int:
 def _run_checks(values: Values) -> Iterator[tuple[str, Finding]]:
     """Gather the settings and the switch's state, run all checks, and yield each finding with its check's name."""
     uid, option = os.geteuid(), values.one("--run-dir")
-    facts = Facts(uid, client.home(option, os.environ, uid), None, {}, [], [])
+    facts = HostFacts(uid, client.run_dir_for(option, os.environ, uid), None, {}, [], [])
     try:
         settings = sources.collect(values, os.environ, uid)
         startup.check_interfaces(settings)
@@ -88,8 +88,8 @@ It also checks the settings, the kernel, trap generators, permissions, disk spac
 addresses and ports.
 A problem stops something from working; a note is for your information.
 
-It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MEMBERS} members by
-connecting to the gossip port and to one service's port, with a timeout of {network.PATIENCE} seconds. The member may
+It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MAX_PROBED_MEMBERS} members by
+connecting to the gossip port and to one service's port, with a timeout of {network.PROBE_TIMEOUT} seconds. The member may
 count that as an unauthenticated connection. UDP between members is not tested. Run it on both hosts, because a
 firewall may block only one direction.
 

@@ -4,18 +4,18 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.ask import switch
-from appswitch.cli.main import tell
+from appswitch.cli.ask import connect_switch
+from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import StopSwitch
 
 
 def main(values: Values) -> int:
-    with switch(values, own=True) as connection:
+    with connect_switch(values, own=True) as connection:
         reply = connection.request(StopSwitch(force=values.flag("--force")))
         try:
-            connection.wait_end()
+            connection.wait_closed()
         except TimeoutError:
             raise SwitchError(f"the switch does not stop: see {connection.run_dir.log}") from None
     remaining = reply["programs"]
@@ -26,8 +26,8 @@ def main(values: Values) -> int:
         else:
             message += f" No switch can adopt {'them' if remaining > 1 else 'it'}, and servers may spin:"
             message += f" see {connection.run_dir}.log."
-        return tell(message)
-    return tell("The switch is down.")
+        return print_status(message)
+    return print_status("The switch is down.")
 
 
 COMMAND = Command(

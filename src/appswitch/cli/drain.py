@@ -13,6 +13,6 @@ COMMAND = Command(
     draining.OPTIONS,
     partial(draining.main, DRAIN),
     "--host alone drains the whole host, including programs that start there later." + draining.DETAILS,
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -122,9 +122,9 @@ def _control_request(request: DrainRequest) -> Drain:
 
 
 def _parse_request(values: Values, action: str, seconds: float) -> DrainRequest:
-    if len(values.words) > 1:
-        raise UsageError(f"unexpected argument {values.words[1]!r}: give only one name")
-    program, name = _number_option(values, "--program"), name_or_address(values.words[0]) if values.words else None
+    if len(values.args) > 1:
+        raise UsageError(f"unexpected argument {values.args[1]!r}: give only one name")
+    program, name = _number_option(values, "--program"), name_or_address(values.args[0]) if values.args else None
     request = DrainRequest(
         action, name, None if program is None else [program], _number_option(values, "--pid"), seconds
     )

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from typing import Any
 
 from appswitch.cli.ask import ask
-from appswitch.cli.main import complain, warn
+from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Values, suggestion
 from appswitch.cli.output import printable
 from appswitch.control.errors import SwitchError
@@ -80,4 +80,4 @@ class Fanout:
 
     def report_problems(self) -> int:
         """Print the problems, and return the exit code."""
-        return max([0, *(complain(problem, 1) for problem in self.problems)])
+        return max([0, *(print_stderr(problem, 1) for problem in self.problems)])

@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from appswitch.cli import listing, output
 from appswitch.cli.ask import ask
 from appswitch.cli.listing import Columns
-from appswitch.cli.main import show, warn
+from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.control.requests import HistoryQuery
 from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT
@@ -56,7 +56,7 @@ def main(values: Values, columns: Columns, request: HistoryQuery) -> int:
     if len(reply[kind]) == MAX_LIMIT:
         reply["warnings"].append(f"only the last {MAX_LIMIT:,} {kind} are shown: use the options to narrow them down")
     if not values.flag(FOLLOW.name):
-        code = show(indented(reply[kind]) if as_json else columns.table(reply[kind], listing.width(values)))
+        code = print_result(indented(reply[kind]) if as_json else columns.table(reply[kind], listing.width(values)))
         for warning in reply["warnings"]:
             warn(warning)
         return code
@@ -70,7 +70,7 @@ def main(values: Values, columns: Columns, request: HistoryQuery) -> int:
         if reply["lost"]:
             warn(f"{reply['lost']:,} {kind} were lost: they arrived faster than they were read")
         text = "\n".join(map(json.dumps, reply[kind])) if as_json else table.add_rows(columns.cells(reply[kind]))
-        if text and show(text):
+        if text and print_result(text):
             return 1
         if not listing.pause(POLL_INTERVAL):
             return 0

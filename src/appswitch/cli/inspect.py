@@ -14,9 +14,9 @@ from appswitch.model import app_tags
 
 
 def main(values: Values) -> int:
-    if len(values.words) != 1:
+    if len(values.args) != 1:
         raise UsageError("inspect takes one NAME, virtual IP, program id, pid or instance")
-    result = ask(values, Inspect(target=values.words[0]))
+    result = ask(values, Inspect(target=values.args[0]))
     for row in result["programs"]:
         row["user"] = user_name(row["uid"])
         row["command"] = shlex.join(row["command"])
@@ -106,6 +106,6 @@ each one that is not up, and the last 20 denials. Only an instance's own host sh
 
 JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options],
 services: [as `services`], connections: [as `ps --connections`], denials: [as `denials`]}.""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.ask import switch
-from appswitch.cli.main import tell
+from appswitch.cli.ask import connect_switch
+from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, UsageError, Values
 from appswitch.cli.settings.sources import CONFIG, collect
 from appswitch.control.requests import JoinCluster
@@ -13,13 +13,13 @@ from appswitch.switch.settings.spec import CLUSTER_SETTINGS, ClusterSpec
 
 
 def main(values: Values) -> int:
-    if len(values.words) != 1:
+    if len(values.args) != 1:
         raise UsageError("give one token, as printed by `appswitch token`")
-    cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.words[0]}
-    with switch(values, own=True) as connection:
+    cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.args[0]}
+    with connect_switch(values, own=True) as connection:
         result = connection.request(JoinCluster(cluster=cluster))["result"]
     message = f"This host is {result['name']} in the cluster {result['label']}."
-    return tell(" ".join([message, *filter(None, [result.get("remark")])]))
+    return print_status(" ".join([message, *filter(None, [result.get("remark")])]))
 
 
 COMMAND = Command(
@@ -31,6 +31,6 @@ COMMAND = Command(
     """
 `appswitch up --join TOKEN` starts a switch as a member. The switch saves its membership in a file of mode 0600, and
 `appswitch leave` removes that.""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 from typing import Any
 
-from appswitch.cli.ask import switch
+from appswitch.cli.ask import connect_switch
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
@@ -19,14 +19,14 @@ _STDIN = "-"
 
 
 def main(values: Values) -> int:
-    action, *args = values.words or [""]
+    action, *args = values.args or [""]
     min_args, max_args = _ARG_COUNTS.get(action, (1, 0))
     if not min_args <= len(args) <= max_args:
         raise UsageError("missing subcommand: list, add [KEY], use NAME or remove NAME")
     if args == [_STDIN]:
         args = [sys.stdin.readline()]
     request = ManageKeys(action=action, key=args[0] if args else None, force=values.flag("--force"))
-    with switch(values, own=True) as connection:
+    with connect_switch(values, own=True) as connection:
         keys = connection.request(request)["result"]
     code = report(values, keys, ("KEY", "DOES", "USED", "HOSTS", "MISSING"), [_row(key) for key in keys])
     incomplete = action != "list" and any(key["missing"] for key in keys)
@@ -70,6 +70,6 @@ Exit code 3: done, but a host is missing.
 
 JSON: [{key, primary, worn (from 0 to 1), hosts (how many have it), of (how
 many there are), missing: [{host, state}], unconfirmed: [host] (only if live hosts have not confirmed a change)}].""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -9,7 +9,7 @@ import sys
 from contextlib import suppress
 from pathlib import Path
 
-from appswitch.cli.main import tell
+from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
@@ -23,11 +23,11 @@ _CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
 
 
 def main(values: Values) -> int:
-    if values.words not in (["agent"], ["install"]):
+    if values.args not in (["agent"], ["install"]):
         raise UsageError("expected agent or install")
     if os.geteuid() != 0:
         raise SwitchError("this needs root, as containers do: run it with sudo, or in the DaemonSet")
-    return _run_agent(values) if values.words == ["agent"] else _install(values)
+    return _run_agent(values) if values.args == ["agent"] else _install(values)
 
 
 def _run_agent(values: Values) -> int:
@@ -44,7 +44,7 @@ def _run_agent(values: Values) -> int:
         ) from None
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-    run_dir = client.home(values.one("--run-dir"), os.environ, 0)
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, 0)
     server, name = api.Api(node, values.one("--kubeconfig")), None
     with suppress(SwitchError):  # if the node's name is too long, the switch chooses a host name
         name = host_name(node)
@@ -56,10 +56,10 @@ def _run_agent(values: Values) -> int:
 
 def _install(values: Values) -> int:
     """Install AppSwitch on the node. In the container, this re-executes the command on the host with --on-host."""
-    names = (paths.ENVIRONMENT, *(setting.variable for setting in SETTINGS.values()))
+    names = (paths.RUN_DIR_VARIABLE, *(setting.variable for setting in SETTINGS.values()))
     settings = {name: os.environ[name] for name in names if name in os.environ}
     if run_dir := values.one("--run-dir"):
-        settings[paths.ENVIRONMENT] = run_dir
+        settings[paths.RUN_DIR_VARIABLE] = run_dir
     try:
         if not values.flag("--on-host"):
             install.move_to_host([*sys.argv[1:], "--on-host"], settings)
@@ -69,7 +69,7 @@ def _install(values: Values) -> int:
             f"cannot install on the node ({error}): the container must be privileged and have `hostPID: true`, "
             f"and the node's {install.HOME} must be writable"
         ) from None
-    return tell(f"This node has {install.own_release().name}.")
+    return print_status(f"This node has {install.own_release().name}.")
 
 
 COMMAND = Command(
@@ -91,6 +91,6 @@ COMMAND = Command(
     """
 The agent reports Services, pod labels and NetworkPolicies to the switch. It needs the extra appswitch[kubernetes].
 Without an agent, pods use the pod network and kube-proxy. See docs/kubernetes.md.""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

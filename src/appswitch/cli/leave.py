@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.main import tell
+from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
@@ -16,17 +16,17 @@ _FORCE = Option("--force", help="leave even if this host is an admin, and so del
 
 def main(values: Values) -> int:
     uid = os.geteuid()
-    run_dir = client.home(values.one("--run-dir"), os.environ, uid)
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     connection = client.connect(run_dir, uid=uid)
     if connection is not None:
         with connection:
             connection.request(LeaveCluster(force=values.flag("--force")))
-        return tell("The switch has left its cluster.")
+        return print_status("The switch has left its cluster.")
     membership_file = membership.file_path(run_dir, os.environ, uid)
     if not values.flag("--force"):
         trust_file.check_removable(membership_file)
     if membership.remove(membership_file) | trust_file.remove(membership_file):
-        return tell("The saved membership was removed: the next switch will not join a cluster.")
+        return print_status("The saved membership was removed: the next switch will not join a cluster.")
     raise SwitchError(f"no switch is up in {run_dir}, and no cluster membership is saved there")
 
 

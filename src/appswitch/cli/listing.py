@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.cli import output
-from appswitch.cli.main import show
+from appswitch.cli.main import print_result
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
 from appswitch.model import app_tags
 from appswitch.model.flow import matches
@@ -127,15 +127,15 @@ def main(values: Values, columns: Columns, fetch: Callable[[], list[Row]], probl
         return "\n\n".join(tables)
 
     if not watch:
-        return show(render(list(filter(is_selected, fetch()))))
+        return print_result(render(list(filter(is_selected, fetch()))))
     previous = None
     while True:
         rows, code = list(filter(is_selected, fetch())), 0
         without_age = [row | {"since_s": None} for row in rows]
         if os.isatty(1) and not as_json:
-            code = show(_CLEAR_SCREEN + _fit_screen(render(rows)))
+            code = print_result(_CLEAR_SCREEN + _fit_screen(render(rows)))
         elif without_age != previous:
-            code = show(render(rows) + ("" if as_json else "\n"))
+            code = print_result(render(rows) + ("" if as_json else "\n"))
         previous = without_age
         if code or not pause(_WATCH_INTERVAL):
             return code

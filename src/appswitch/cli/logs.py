@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from appswitch.cli import following
 from appswitch.cli.listing import pause
-from appswitch.cli.main import show, warn
+from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.cli.output import printable
 from appswitch.control import client, paths
@@ -29,7 +29,7 @@ def main(values: Values) -> int:
         for data in read_chunks(path):
             entries = [text for level, text in logfile.entries(data.decode(errors="replace")) if level >= min_level]
             lines = [line for text in entries[max(0, len(entries) - count) :] for line in text.split("\n")]
-            if lines and show("\n".join(line and printable(line) for line in lines)):
+            if lines and print_result("\n".join(line and printable(line) for line in lines)):
                 return 1
             if not follow or not pause(following.POLL_INTERVAL):
                 return 0
@@ -45,10 +45,10 @@ def main(values: Values) -> int:
 def _log_path(values: Values) -> str:
     """Return the path of the running switch's log, or else of the previous one's. Raises SwitchError without either."""
     option = values.one("--run-dir")
-    run_dir = client.home(option, os.environ, os.geteuid())
-    system_dir = RunDir(paths.ROOTS)
+    run_dir = client.run_dir_for(option, os.environ, os.geteuid())
+    system_dir = RunDir(paths.SYSTEM_RUN_DIR)
     if (
-        not paths.named(option, os.environ)
+        not paths.explicit_run_dir(option, os.environ)
         and not os.path.exists(run_dir.control)
         and os.path.exists(system_dir.control)
     ):

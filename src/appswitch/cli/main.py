@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Sequence
 
 from appswitch.cli import options, which_switch
-from appswitch.cli.options import VARIABLES, Command, UsageError
+from appswitch.cli.options import VARIABLE_PREFIX, Command, UsageError
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.linux import arch, features
@@ -67,14 +67,14 @@ _SYNONYMS = {
     "dig": "resolve",
     "lookup": "resolve",
 }
-_DEBUG_VARIABLE = f"{VARIABLES}DEBUG"
+_DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
 OTHER_VARIABLES = frozenset(
     {
-        paths.ENVIRONMENT,
+        paths.RUN_DIR_VARIABLE,
         features.ENVIRONMENT,
         _DEBUG_VARIABLE,
-        *(VARIABLES + name for name in ("CONFIG", "APP", "PART", "INSTANCE")),
+        *(VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE")),
     }
 )
 
@@ -82,7 +82,7 @@ OTHER_VARIABLES = frozenset(
 def _help(command: Command | None = None) -> int:
     from appswitch.cli import help  # imported late, to keep the start of `run` fast
 
-    return show(help.overview(COMMANDS) if command is None else help.help_text(command))
+    return print_result(help.overview(COMMANDS) if command is None else help.help_text(command))
 
 
 def main(on_loaded: Callable[[], None] = lambda: None) -> int:
@@ -101,10 +101,10 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     if argv[0] == "--version":
         argv[0] = "version"
     if argv[0] not in COMMANDS:
-        return complain(f"unknown command {argv[0]!r}{_command_hint(argv)}: see `appswitch --help`", 2)
+        return print_stderr(f"unknown command {argv[0]!r}{_command_hint(argv)}: see `appswitch --help`", 2)
     if sys.platform != "linux" or not arch.SUPPORTED:
         supported = f"Linux on {' or '.join(arch.KNOWN)}"
-        return complain(
+        return print_stderr(
             f"AppSwitch needs {supported}, and this is {sys.platform} on {arch.MACHINE}", _failure_code(argv[0])
         )
     # Using __import__ saves `run` the time to import importlib.
@@ -116,19 +116,19 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
             return _help(command)
         _warn_of_unknown_variables(command)
         if notice := which_switch.choose(command.name, values):
-            complain(notice, 0)
+            print_stderr(notice, 0)
         return command.main(values)
     except UsageError as error:
         if command.name == "up" and str(error) == "unknown option -d":
-            return complain(f"{error}: to start an application, use `appswitch app up -d`", command.wrong)
-        return complain(f"{error}; see `appswitch {command.name} --help`", command.wrong)
+            return print_stderr(f"{error}: to start an application, use `appswitch app up -d`", command.usage_exit_code)
+        return print_stderr(f"{error}; see `appswitch {command.name} --help`", command.usage_exit_code)
     except SwitchError as error:
-        return complain(str(error), _failure_code(command.name))
+        return print_stderr(str(error), _failure_code(command.name))
     except Exception as error:
         if os.environ.get(_DEBUG_VARIABLE):
             raise
         reason = f"{type(error).__name__}: {error}"
-        return complain(
+        return print_stderr(
             f"`appswitch {command.name}` failed unexpectedly ({reason}): please report it, with what {_DEBUG_VARIABLE}=1 shows",
             _failure_code(command.name),
         )
@@ -141,16 +141,16 @@ def _failure_code(command: str) -> int:
 
 def _warn_of_unknown_variables(command: Command) -> None:
     """Warn of unknown APPSWITCH_ variables. `run` leaves this to `up`, because its stderr belongs to the program."""
-    names = {name for name in os.environ if name.startswith(VARIABLES)} - OTHER_VARIABLES
+    names = {name for name in os.environ if name.startswith(VARIABLE_PREFIX)} - OTHER_VARIABLES
     if names and command.name != "run":
         from appswitch.switch.settings.spec import SETTINGS  # imported late, because few users set any
 
         known = OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}
         for name in sorted(names - known):
-            suffix = name.removeprefix(VARIABLES)
+            suffix = name.removeprefix(VARIABLE_PREFIX)
             # Kubernetes sets these variables for a Service named appswitch.
             if suffix != "SERVICE_HOST" and not f"{suffix}_".startswith(("PORT_", "SERVICE_PORT_")):
-                hint = options.suggestion(name, known, VARIABLES)
+                hint = options.suggestion(name, known, VARIABLE_PREFIX)
                 warn(f"unknown variable {name}{hint}: see `appswitch config --help`")
 
 
@@ -175,7 +175,7 @@ def _command_hint(argv: Sequence[str]) -> str:
     return options.suggestion(argv[0], COMMANDS)
 
 
-def leave_out_features() -> None:
+def disable_features() -> None:
     """Disable the kernel features that the environment lists, for tests. Raises SwitchError if one is unknown."""
     try:
         features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
@@ -183,7 +183,7 @@ def leave_out_features() -> None:
         raise SwitchError(f"{error}: correct or unset it") from None
 
 
-def tell(text: str) -> int:
+def print_status(text: str) -> int:
     """Print a confirmation of a completed action. Return 0 even if printing fails, because the action has succeeded."""
     try:
         print(text, flush=True)
@@ -192,7 +192,7 @@ def tell(text: str) -> int:
     return 0
 
 
-def show(text: str) -> int:
+def print_result(text: str) -> int:
     """Print a command's result to standard output. Return the exit code, which is 1 if printing fails."""
     try:
         if sys.stdout is None:  # closed by the caller
@@ -201,11 +201,11 @@ def show(text: str) -> int:
     except OSError as error:
         os.dup2(os.open(os.devnull, os.O_WRONLY), 1)  # otherwise Python's flush at exit reports the error again
         reader_closed = isinstance(error, BrokenPipeError)
-        return 1 if reader_closed else complain(f"cannot write to standard output: {error.strerror}", 1)
+        return 1 if reader_closed else print_stderr(f"cannot write to standard output: {error.strerror}", 1)
     return 0
 
 
-def complain(message: str, exit_code: int) -> int:
+def print_stderr(message: str, exit_code: int) -> int:
     """Print an error or notice to standard error, and return `exit_code`."""
     try:
         os.write(2, diagnostics.line(message))
@@ -216,7 +216,7 @@ def complain(message: str, exit_code: int) -> int:
 
 def warn(message: str) -> None:
     """Print a warning to standard error."""
-    complain(diagnostics.warning(message), 0)
+    print_stderr(diagnostics.warning(message), 0)
 
 
 if __name__ == "__main__":

@@ -6,7 +6,7 @@ from typing import Any
 
 from appswitch.cli import secure
 from appswitch.cli.ask import ask
-from appswitch.cli.main import show, tell, warn
+from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import age_since, printable, report
 from appswitch.control.requests import ListMembers, ManageTrust
@@ -16,7 +16,7 @@ _FORCE = Option("--force", help="remove a host even if it is an admin")
 
 
 def main(values: Values) -> int:
-    match values.words:
+    match values.args:
         case [] | ["list"]:
             return _list(values)
         case ["remove", name]:
@@ -27,7 +27,7 @@ def main(values: Values) -> int:
 def _remove(values: Values, name: str) -> int:
     result = secure.request(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
     revoked = " The token that it joined with is revoked." if result["revoked"] else ""
-    tell(printable(f"Removed {result['name']}.{revoked}"))
+    print_status(printable(f"Removed {result['name']}.{revoked}"))
     secure.replace_keys(values, f"appswitch members remove {result['name']}")
     return secure.report_unconfirmed(result["unconfirmed"], "may still talk to it")
 
@@ -35,7 +35,7 @@ def _remove(values: Values, name: str) -> int:
 def _list(values: Values) -> int:
     members = ask(values, ListMembers())
     if not members and values.one("--output") != "json":
-        return show("This switch is not in a cluster.")
+        return print_result("This switch is not in a cluster.")
     rows = [
         (
             row["name"],
@@ -91,6 +91,6 @@ groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {
 port, admin} or null; in a secure cluster, address is the one in the tunnel}]; empty when the
 switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are not switches of this
 cluster; they have neither services nor programs (null).""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -15,7 +15,7 @@ from appswitch.text.command_line import Values as Values
 from appswitch.text.command_line import either as either
 
 #: The prefix of AppSwitch's environment variables.
-VARIABLES = "APPSWITCH_"
+VARIABLE_PREFIX = "APPSWITCH_"
 
 
 class Command:
@@ -33,14 +33,14 @@ class Command:
         options: tuple[Option, ...],
         main: Callable[[Values], int],
         details: str = "",
-        words: bool = False,
+        takes_args: bool = False,
         # The exit code for an invalid command line.
-        wrong: int = 2,
+        usage_exit_code: int = 2,
         mixed: bool = False,
-        starts_command: Callable[[list[str]], bool] = lambda words: False,
+        starts_command: Callable[[list[str]], bool] = lambda takes_args: False,
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
-        self.details, self.words, self.wrong, self.mixed = details, words, wrong, mixed
+        self.details, self.takes_args, self.usage_exit_code, self.mixed = details, takes_args, usage_exit_code, mixed
         self.starts_command = starts_command
 
 
@@ -66,8 +66,8 @@ def read(command: Command, argv: Sequence[str]) -> Values | None:
             raise
         known = [name for option in options for name in (option.name, option.short) if name]
         raise UsageError(f"{error}{suggestion(error.name, known)}") from None
-    if values is not None and values.words and not command.words:
-        raise UsageError(f"unexpected argument {values.words[0]!r}")
+    if values is not None and values.args and not command.takes_args:
+        raise UsageError(f"unexpected argument {values.args[0]!r}")
     return values
 
 

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import Any
 
-from appswitch.cli.main import show
+from appswitch.cli.main import print_result
 from appswitch.cli.options import Values
 from appswitch.text.documents import indented
 
@@ -25,8 +25,8 @@ _MIN_CELL_WIDTH = 12
 def report(values: Values, document: Any, header: Sequence[str], rows: Sequence[Sequence[object]]) -> int:
     """Print `document` as JSON if --output asks for it, or else the table. Return the exit code."""
     if values.one("--output") == "json":
-        return show(indented(document))
-    return show(table(header, rows, terminal_width()))
+        return print_result(indented(document))
+    return print_result(table(header, rows, terminal_width()))
 
 
 def report_all(
@@ -34,8 +34,8 @@ def report_all(
 ) -> int:
     """Like `report`, for several tables, each a header and rows. Empty tables are omitted."""
     if values.one("--output") == "json":
-        return show(indented(document))
-    return show("\n\n".join(table(header, rows, terminal_width()) for header, rows in tables if rows))
+        return print_result(indented(document))
+    return print_result("\n\n".join(table(header, rows, terminal_width()) for header, rows in tables if rows))
 
 
 def table(header: Sequence[str], rows: Sequence[Sequence[object]], width: int | None = None) -> str:

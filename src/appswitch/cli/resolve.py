@@ -14,12 +14,12 @@ from appswitch.model import app_tags
 
 
 def main(values: Values) -> int:
-    if len(values.words) != 1:
+    if len(values.args) != 1:
         raise UsageError("resolve takes one NAME, NAME:PORT or virtual IP")
     tags = values.all("--tag")
     if values.flag("--as") and tags:
         raise UsageError("--as and --tag are mutually exclusive: a program has its own tags")
-    result = ask(values, ResolveTarget(target=values.words[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
+    result = ask(values, ResolveTarget(target=values.args[0], as_=values.one("--as"), tags=tags, uid=os.geteuid()))
     ports = result["ports"]
     client = result["client"]
     unnamed = f"program {client['program']}" if client["program"] else "a program without a name"
@@ -77,6 +77,6 @@ Exit code: 0 if it would connect on at least one port; 1 if not, or if the name 
 JSON: {name, vip, client: {program, name, part, vip, tags: [text]}, ports: [{port, decision: allowed | denied |
 refused | outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null),
 balance, instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -15,10 +15,10 @@ from contextlib import ExitStack
 from functools import partial
 from typing import TYPE_CHECKING
 
-from appswitch.cli.main import complain, leave_out_features, warn
+from appswitch.cli.main import disable_features, print_stderr, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.control import capabilities, client, wire
-from appswitch.control.client import Connection
+from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine
@@ -40,12 +40,12 @@ _MANAGED_TAG = "app.managed=true"
 
 
 def main(values: Values) -> int:
-    if not values.words:
+    if not values.args:
         raise UsageError("missing program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
     if sys.platform != "linux":
         raise SwitchError("AppSwitch needs Linux: run it there")
-    argv = values.words
-    leave_out_features()
+    argv = values.args
+    disable_features()
     user = _find_user(values.one("--user"))
     try:
         path = confine.find_program(argv[0], os.environ)
@@ -81,11 +81,11 @@ def main(values: Values) -> int:
             confine.become(path, argv, environment)
     except confine.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
-        return complain(f"{error}{hint}", _EXIT_NOT_FOUND)
+        return print_stderr(f"{error}{hint}", _EXIT_NOT_FOUND)
     except confine.NotExecutable as error:
-        return complain(str(error), _EXIT_NOT_EXECUTABLE)
+        return print_stderr(str(error), _EXIT_NOT_EXECUTABLE)
     except confine.LaunchError as error:
-        return complain(str(error), _EXIT_FAILURE)
+        return print_stderr(str(error), _EXIT_FAILURE)
 
 
 def _find_user(text: str | None) -> User | None:
@@ -126,7 +126,9 @@ def _health_runner(spec: ProgramSpec) -> Runner | None:
     return Runner(command)
 
 
-def _register(run_dir: str | None, request: RegisterProgram, user: User | None) -> tuple[Connection, wire.Message]:
+def _register(
+    run_dir: str | None, request: RegisterProgram, user: User | None
+) -> tuple[ControlConnection, wire.Message]:
     """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies."""
     for _ in range(_MAX_ATTEMPTS):
         switch = find_or_start_switch(run_dir, request)
@@ -134,13 +136,13 @@ def _register(run_dir: str | None, request: RegisterProgram, user: User | None) 
             _check_switch_owner(switch, user)
             client.require(switch.run_dir, capabilities.needed_to_run(request.message()))
             return switch, switch.request(request)
-        except client.Ended as error:
+        except client.Disconnected as error:
             switch.close()
             last_error = error
     raise last_error
 
 
-def _check_switch_owner(switch: Connection, user: User | None) -> None:
+def _check_switch_owner(switch: ControlConnection, user: User | None) -> None:
     """Raise SwitchError unless the switch runs as root or as the program's user, because it controls the program."""
     uid = os.geteuid() if user is None else user.uid
     if switch.uid not in (0, uid):
@@ -151,7 +153,7 @@ def _check_switch_owner(switch: Connection, user: User | None) -> None:
 
 
 def _confine_and_attach(
-    switch: Connection,
+    switch: ControlConnection,
     registration: wire.Message,
     spec: ProgramSpec,
     trace_to: str | None,
@@ -202,7 +204,7 @@ def _open_trace(path: str | None, uid: int) -> list[int]:
         ) from None
 
 
-def _check_readable(path: str, switch: Connection) -> None:
+def _check_readable(path: str, switch: ControlConnection) -> None:
     """Raise LaunchError for an unreadable executable, whose process only root's switch can access (ptrace(2))."""
     if switch.uid != 0 and not os.access(path, os.R_OK):
         raise confine.LaunchError(
@@ -211,13 +213,13 @@ def _check_readable(path: str, switch: Connection) -> None:
         )
 
 
-def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = None) -> Connection:
+def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = None) -> ControlConnection:
     """Connect to the switch. If none is up, start one in the background, unless it would refuse `request`."""
     uid = os.geteuid()
     connection = client.find(run_dir, os.environ, uid)
     if connection is not None:
         return connection
-    home = client.home(run_dir, os.environ, uid)
+    home = client.run_dir_for(run_dir, os.environ, uid)
     if request is not None:
         if _MANAGED_TAG in (request.tags or ()):  # a new switch would lack the stopped switch's settings
             raise SwitchError("the switch is down: start it with `appswitch up`")
@@ -254,11 +256,11 @@ def _start_switch(run_dir: str) -> None:
     messages = [line.removeprefix("appswitch: ") for line in result.stderr.decode(errors="replace").splitlines()]
     failure = messages.pop() if result.returncode != 0 and messages else ""
     for warning in messages:
-        complain(warning, 0)
+        print_stderr(warning, 0)
     if result.returncode != 0:
         raise SwitchError(failure or "no switch is up and none could be started: try `appswitch up`")
     if notice:
-        complain(notice, 0)
+        print_stderr(notice, 0)
 
 
 COMMAND = Command(
@@ -300,6 +302,6 @@ microseconds that the switch took. If the reader is too slow, lines are dropped 
 address then belong to that user, who needs no access to the switch.
 
 Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be executed; 127 if it is not found.""",
-    words=True,
-    wrong=_EXIT_FAILURE,
+    takes_args=True,
+    usage_exit_code=_EXIT_FAILURE,
 )

@@ -6,7 +6,7 @@ import time
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.cli.ask import switch
+from appswitch.cli.ask import connect_switch
 from appswitch.cli.main import warn
 from appswitch.cli.options import Values
 from appswitch.cli.output import printable
@@ -20,7 +20,7 @@ EXIT_UNCONFIRMED = 3
 
 def request(values: Values, request: ManageTrust | ManageKeys) -> Any:
     """Send a request to this user's own switch, and return the result. Raises SwitchError."""
-    with switch(values, own=True) as connection:
+    with connect_switch(values, own=True) as connection:
         return connection.request(request)["result"]
 
 

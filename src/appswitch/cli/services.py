@@ -5,7 +5,7 @@ from __future__ import annotations
 from appswitch.cli import listing
 from appswitch.cli.ask import ask, ask_for_json
 from appswitch.cli.listing import PART_CELLS, Columns, Row
-from appswitch.cli.main import show
+from appswitch.cli.main import print_result
 from appswitch.cli.options import Command, Values
 from appswitch.cli.output import age
 from appswitch.control.requests import ListServices
@@ -46,7 +46,7 @@ _PROBLEM_COLUMNS = Columns("NAME PORT PROBLEM", "", PART_CELLS | {"PROBLEM": _ga
 def main(values: Values) -> int:
     request = ListServices()
     if values.one("--output") == "json" and not values.flag("--filter") and not values.flag("--watch"):
-        return show(ask_for_json(values, request))  # not decoding the JSON saves time with thousands of rows
+        return print_result(ask_for_json(values, request))  # not decoding the JSON saves time with thousands of rows
     return listing.main(values, COLUMNS, lambda: ask(values, request), _PROBLEM_COLUMNS)
 
 

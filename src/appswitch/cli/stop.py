@@ -63,6 +63,6 @@ exit code is 1 if a program remains. In a systemd unit:
 
     ExecStop=-appswitch stop --pid $MAINPID"""
     + draining.DETAILS,
-    words=True,
+    takes_args=True,
     mixed=True,
 )

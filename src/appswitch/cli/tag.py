@@ -17,9 +17,9 @@ from appswitch.model.policy.groups import group_typo_warnings
 
 
 def main(values: Values) -> int:
-    if len(values.words) < 2:
+    if len(values.args) < 2:
         raise UsageError("tag takes a PROGRAM, and then KEY=VALUE to set a tag or KEY- to remove one")
-    target, *changes = values.words
+    target, *changes = values.args
     host, everywhere = values.one("--host"), values.flag("--all-hosts")
     if everywhere and (host is not None or target.isdecimal()):
         raise UsageError("--all-hosts takes a name or a virtual IP, and no --host")
@@ -69,6 +69,6 @@ KEY=VALUE replaces the key's values; repeat the key for several values. KEY- rem
 Only the program's owner, root and the switch's user may do this.
 
 JSON: [{host (null outside a cluster), id, name, part, tags: [text]}].""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -9,7 +9,7 @@ from typing import Any
 
 from appswitch.cli import secure
 from appswitch.cli.ask import ask
-from appswitch.cli.main import show, tell, warn
+from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report
 from appswitch.cluster import token
@@ -28,18 +28,18 @@ _HOST_PATTERN = re.compile(r"[a-z0-9._*?-]{1,63}")
 
 def main(values: Values) -> int:
     limits = _parse_limits(values)
-    match values.words:
+    match values.args:
         case [] | ["create"]:
             text = secure.request(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
             if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
                 warn("this token admits a host under any free name, with that name's rights: limit it with --host")
-            return show(text)
+            return print_result(text)
         case ["list"] if not limits:
             return _list(values)
         case ["revoke", id_or_token] if not limits:
             id_ = _token_id(id_or_token)
             secure.request(values, ManageTrust(action="revoke", id=id_))
-            return tell(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
+            return print_status(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
     raise UsageError("give only options to create a token; or list; or revoke ID")
 
 
@@ -103,6 +103,6 @@ Without --secure there is one token, and it has no limits. It contains the clust
 all that a member can.
 
 JSON of list: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts}].""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

@@ -15,7 +15,7 @@ from typing import Any
 
 from appswitch.cli import secure
 from appswitch.cli.ask import ask
-from appswitch.cli.main import show, tell, warn
+from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import printable, report
 from appswitch.control.errors import SwitchError
@@ -37,7 +37,7 @@ _STAGE_MESSAGES = {
 
 
 def main(values: Values) -> int:
-    match values.words:
+    match values.args:
         case [] | ["status"]:
             return _print_status(values, _fetch_status(values))
         case ["init"]:
@@ -52,7 +52,7 @@ def main(values: Values) -> int:
             return _export(values, path)
         case ["import", path]:
             secure.request(values, ManageTrust(action="import", pem=_read_authority(path)))
-            return tell("This host is an admin now.")
+            return print_status("This host is an admin now.")
     raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
 
 
@@ -72,10 +72,12 @@ def _print_status(values: Values, status: dict[str, Any]) -> int:
         for problem in host["problems"]:
             warn(printable(f"{host['name']}: {problem}"))
     if status["stage"] == "off":
-        return show(_STAGE_MESSAGES["off"])
-    show(f"{_STAGE_MESSAGES[status['stage']]}\nAuthority: {status['authority']}")
+        return print_result(_STAGE_MESSAGES["off"])
+    print_result(f"{_STAGE_MESSAGES[status['stage']]}\nAuthority: {status['authority']}")
     if status["stage"] == "enforced" and (count := status["clear_connections"]):
-        show(f"Connections of this host that are older than the tunnel, and stay unencrypted until they close: {count}")
+        print_result(
+            f"Connections of this host that are older than the tunnel, and stay unencrypted until they close: {count}"
+        )
     rows = [
         (host["name"], host["state"] + (",admin" if host["admin"] else ""), host["tunnel"], host["fingerprint"])
         for host in status["hosts"]
@@ -127,7 +129,7 @@ def _export(values: Values, path: str) -> int:
     """Write the authority's certificate and private key to a new file of mode 0600, or to standard output."""
     text = secure.request(values, ManageTrust(action="export"))
     if path == "-":
-        return show(text.rstrip())
+        return print_result(text.rstrip())
     try:
         with open(path, "x", encoding="ascii", opener=lambda name, flags: os.open(name, flags, 0o600)) as file:
             file.write(text)
@@ -138,7 +140,7 @@ def _export(values: Values, path: str) -> int:
             with suppress(OSError):
                 os.unlink(path)
         raise SwitchError(f"cannot create {path} ({error.strerror}): choose another path") from None
-    return tell(f"The authority is saved in {path}. Anyone who has that file controls the cluster.")
+    return print_status(f"The authority is saved in {path}. Anyone who has that file controls the cluster.")
 
 
 def _read_authority(path: str) -> str:
@@ -174,6 +176,6 @@ Exit code 3: done, but a host has not enrolled or confirmed.
 
 JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
 hosts: [{name, state: enrolled | waiting | removed (or it has left), admin, tunnel, fingerprint, problems}]}.""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

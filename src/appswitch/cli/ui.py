@@ -7,7 +7,7 @@ import socket
 import threading
 import webbrowser
 
-from appswitch.cli.main import tell
+from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.client import Client
 from appswitch.control import paths
@@ -25,18 +25,18 @@ def main(values: Values) -> int:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     client = Client(values.one("--run-dir"))
     client.status()  # fails early if no switch is up
-    run_dir = paths.named(values.one("--run-dir"), {})
+    run_dir = paths.explicit_run_dir(values.one("--run-dir"), {})
     with _listen(requested_port) as listener:
         port = listener.getsockname()[1]
         site: MapSite = MapSite(
             client,
             ["--run-dir", run_dir.path] if run_dir else [],
-            lambda: tell(f"A browser has opened it. For another: {site.link(port)}"),
+            lambda: print_status(f"A browser has opened it. For another: {site.link(port)}"),
         )
         link = site.link(port)
-        tell(f"The map is at {link}\nThe link works once. Press Ctrl-C to stop.")
+        print_status(f"The map is at {link}\nThe link works once. Press Ctrl-C to stop.")
         if "SSH_CONNECTION" in os.environ:
-            tell(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
+            print_status(f"To reach it from your own machine: ssh -L {port}:{LOOPBACK}:{port} {socket.gethostname()}")
         if not values.flag("--no-browser") and any(map(os.environ.get, ("DISPLAY", "WAYLAND_DISPLAY", "BROWSER"))):
             threading.Thread(target=webbrowser.open, args=(link,), daemon=True).start()
         HttpServer({listener: site.answer}).serve()

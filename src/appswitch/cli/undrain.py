@@ -13,6 +13,6 @@ COMMAND = Command(
     draining.OPTIONS,
     partial(draining.main, UNDRAIN),
     "--host alone undrains the host; programs that were drained individually stay drained." + draining.DETAILS,
-    words=True,
+    takes_args=True,
     mixed=True,
 )

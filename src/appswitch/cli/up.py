@@ -8,7 +8,7 @@ import time
 from dataclasses import replace
 
 from appswitch.cli import autostart
-from appswitch.cli.main import leave_out_features, tell
+from appswitch.cli.main import disable_features, print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved, startup
 from appswitch.cli.settings.sources import CONFIG, collect
@@ -36,8 +36,8 @@ _RESET = Option(
 
 def main(values: Values) -> int:
     uid = os.geteuid()
-    leave_out_features()
-    run_dir = client.home(values.one("--run-dir"), os.environ, uid)
+    disable_features()
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     config = collect(values, os.environ, uid)
     own_arguments.hide(config.secrets())  # the switch's processes inherit the command line
     _check_usage(values)
@@ -86,10 +86,10 @@ def main(values: Values) -> int:
             already_up.warn_if_isolated(run_dir)
         if settings.gateway.wanted:
             already_up.warn_if_no_gateway(run_dir)
-        return tell(message + unserved_programs.startup_note(run_dir, unserved_count))
+        return print_status(message + unserved_programs.startup_note(run_dir, unserved_count))
 
     def on_ready() -> None:
-        tell(message + unserved_programs.startup_note(run_dir, unserved_count))
+        print_status(message + unserved_programs.startup_note(run_dir, unserved_count))
 
     try:
         daemon.serve(settings, lock, level, on_ready)

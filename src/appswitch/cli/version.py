@@ -6,20 +6,20 @@ import json
 import os
 
 from appswitch import __version__
-from appswitch.cli.main import leave_out_features, show
+from appswitch.cli.main import disable_features, print_result
 from appswitch.cli.options import OUTPUT, Command, Values
 from appswitch.launch import launcher
 from appswitch.trap import core
 
 
 def main(values: Values) -> int:
-    leave_out_features()
+    disable_features()
     reason = launcher.why_not()
     if values.one("--output") == "json":
         launcher_status = {"compiled": reason is None, "reason": reason}
-        return show(json.dumps({"version": __version__, "core": core.document(), "launcher": launcher_status}))
+        return print_result(json.dumps({"version": __version__, "core": core.document(), "launcher": launcher_status}))
     details = f"\ncore: {core.describe(core.unavailable_reason())}\nlauncher: {core.describe(reason)}"
-    return show(f"appswitch {__version__}{details if os.isatty(1) else ''}")  # scripts rely on one line
+    return print_result(f"appswitch {__version__}{details if os.isatty(1) else ''}")  # scripts rely on one line
 
 
 COMMAND = Command(

@@ -17,22 +17,22 @@ def choose(command: str, values: Values) -> str:
     """Translate --switch into --run-dir, and return a notice for the user or "". Raises UsageError or SwitchError."""
     choice, uid = values.one(SWITCH.name), os.geteuid()
     if choice is None:
-        is_explicit = values.flag(RUN_DIR.name) or os.environ.get(paths.ENVIRONMENT)
+        is_explicit = values.flag(RUN_DIR.name) or os.environ.get(paths.RUN_DIR_VARIABLE)
         return shadowing_notice(uid) if command in _COMMANDS_WITH_NOTICE and not is_explicit else ""
     if values.flag(RUN_DIR.name):
         raise UsageError("--switch and --run-dir are mutually exclusive: both choose the switch")
     if choice == "system" and uid != 0:
         if reason := access_denial(uid):
             raise SwitchError(reason)
-        if not _is_up(RunDir(paths.ROOTS), uid):
+        if not _is_up(RunDir(paths.SYSTEM_RUN_DIR), uid):
             raise SwitchError("root's switch is not up: run `sudo appswitch up`, or use --switch own")
-    values.put(RUN_DIR.name, paths.ROOTS if choice == "system" else paths.own(os.environ, uid).path)
+    values.put(RUN_DIR.name, paths.SYSTEM_RUN_DIR if choice == "system" else paths.user_run_dir(os.environ, uid).path)
     return ""
 
 
 def shadowing_notice(uid: int) -> str:
     """Return a notice if this user's own switch hides root's, or else ""."""
-    system_dir, own_dir = RunDir(paths.ROOTS), paths.own(os.environ, uid)
+    system_dir, own_dir = RunDir(paths.SYSTEM_RUN_DIR), paths.user_run_dir(os.environ, uid)
     if uid == 0 or not os.path.exists(system_dir.control) or not _is_up(own_dir, uid):
         return ""
     detail = access_denial(uid)
@@ -43,7 +43,7 @@ def shadowing_notice(uid: int) -> str:
 
 def access_denial(uid: int) -> str:
     """Return an explanation if root has a switch that this user may not connect to, or else ""."""
-    control = RunDir(paths.ROOTS).control
+    control = RunDir(paths.SYSTEM_RUN_DIR).control
     if uid == 0 or not os.path.exists(control) or os.access(control, os.W_OK):
         return ""
     import grp  # imported late, because most runs return earlier
@@ -57,7 +57,7 @@ def access_denial(uid: int) -> str:
             fix = f"ask root to add you to the group {grp.getgrgid(gid).gr_name}, then log in again"
     except (OSError, KeyError):
         pass
-    return f"you have no access to root's switch in {paths.ROOTS}, so you do not see its services: {fix}"
+    return f"you have no access to root's switch in {paths.SYSTEM_RUN_DIR}, so you do not see its services: {fix}"
 
 
 def _is_up(run_dir: RunDir, uid: int) -> bool:

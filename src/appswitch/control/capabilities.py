@@ -1,6 +1,7 @@
-"""What a running switch can do. It may be older than the command, and it ignores options that it does not know.
+"""Determines which features a running switch supports, so that a command can refuse what it would ignore.
 
-A switch announces its capabilities in `status`. The names are in `model.capabilities`.
+The switch may be older than the command, and it ignores unknown options. It announces its capabilities in the reply to
+`status`. Their names are in `model.capabilities`.
 """
 
 from __future__ import annotations
@@ -13,16 +14,17 @@ from appswitch.model.capabilities import CURRENT as CURRENT
 
 
 def release(status: Mapping[str, Any]) -> str:
-    """The switch's real version. 0.2.0 calls itself 0.1.0, but reports its gateway role."""
+    """Return the switch's real version. 0.2.0 calls itself 0.1.0, but differs by reporting its gateway role."""
     return "0.2.0" if "capabilities" not in status and "gateway" in status else str(status["version"])
 
 
-def of(status: Mapping[str, Any]) -> set[str]:
+def from_status(status: Mapping[str, Any]) -> set[str]:
+    """Return the capabilities of the switch that sent `status`. They are inferred for versions that announce none."""
     return set(status.get("capabilities", ADDED_IN_0_2 if release(status) == "0.2.0" else ()))
 
 
 def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
-    """The options in a `register` request that not every switch supports, each with the capability that it needs."""
+    """Map each option of a `register` request that not every switch supports to the capability that it needs."""
     options = request["options"]
     needed = {f"--{name.replace('_', '-')}": "health" for name in options if name.startswith("health")}
     for used, option, capability in (

@@ -1,6 +1,6 @@
-"""Reaching a switch from a command: which one, and one request after the other.
+"""The client of the control socket: finds the switch (the per-host daemon), connects, and sends it requests.
 
-Pure standard library: `appswitch run` imports it.
+It uses only the standard library, because `appswitch run` imports it.
 """
 
 from __future__ import annotations
@@ -15,32 +15,32 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.wire import ControlRequest, GetCapabilities
 
-#: Seconds that any one answer may take.
+#: The timeout of each reply, in seconds.
 TIMEOUT = 20.0
-_UPGRADE = "run `appswitch up --upgrade` as the switch's owner (programs keep running), then try again"
+_UPGRADE_ADVICE = "run `appswitch up --upgrade` as the switch's owner (programs keep running), then try again"
 
 
-class Ended(SwitchError):
-    """The switch's supervisor died or was replaced before it answered; nothing was done for this connection's sake."""
+class Disconnected(SwitchError):
+    """The switch's supervisor process died or was replaced before it answered. The request can be retried."""
 
 
 class Refused(SwitchError):
-    """The switch has answered that it does not do this."""
+    """The switch answered the request with an error."""
 
 
 class Unsupported(Refused):
     """The switch is too old for this request."""
 
 
-class Connection:
+class ControlConnection:
     """A connection to the switch in `run_dir`, whose supervisor runs as user `uid`."""
 
     def __init__(self, sock: socket.socket, run_dir: RunDir) -> None:
         self._sock = sock
         self.run_dir = run_dir
-        _, self.uid = wire.credentials(sock)
+        _, self.uid = wire.peer_credentials(sock)
 
-    def __enter__(self) -> Connection:
+    def __enter__(self) -> ControlConnection:
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -50,52 +50,57 @@ class Connection:
         self._sock.close()
 
     def request(self, request: ControlRequest, fds: Sequence[int] = ()) -> wire.Message:
-        """Ask; the reply of a request that was granted. SwitchError when it was refused, or nobody answers; Ended."""
-        return self._granted(self._decoded(self._exchange(request.message(), fds)))
+        """Send a request with any descriptors, and return the successful reply.
 
-    def document(self, request: ControlRequest) -> str:
-        """The same; the result of it alone, as JSON with an indent of two."""
-        from appswitch.text.documents import indented  # here, for `run` does not need it
+        Raises Refused for an error reply, Disconnected if the switch closes the connection, and SwitchError on a
+        timeout.
+        """
+        return self._check_reply(self._decode(self._exchange(request.message(), fds)))
+
+    def request_json(self, request: ControlRequest) -> str:
+        """Like `request`, but return only the result, as JSON text with an indent of two."""
+        from appswitch.text.documents import indented  # imported late, because `run` does not need it
 
         body = self._exchange(request.message() | {"indented": True}, ())
-        text = wire.result(body)
-        return text if text is not None else indented(self._granted(self._decoded(body))["result"])
+        text = wire.result_text(body)
+        return text if text is not None else indented(self._check_reply(self._decode(body))["result"])
 
     def _exchange(self, message: wire.Message, fds: Sequence[int]) -> bytes:
+        """Send a message, and return the undecoded body of the reply."""
         try:
             data = wire.encode(message)
-        except wire.Malformed:
+        except wire.MalformedMessage:
             raise SwitchError("the request is too large: use fewer, or shorter, names and tags") from None
         try:
             wire.send_all(self._sock, data, fds)
             return wire.receive_body(self._sock)
         except TimeoutError:
-            raise _no_answer(self.run_dir) from None
-        except (OSError, wire.Malformed) as error:
-            raise self._unanswered(error) from None
+            raise _timeout_error(self.run_dir) from None
+        except (OSError, wire.MalformedMessage) as error:
+            raise self._exchange_error(error) from None
 
-    def _decoded(self, body: bytes) -> wire.Message:
+    def _decode(self, body: bytes) -> wire.Message:
         try:
             return wire.decode(body)
-        except wire.Malformed as error:
-            raise self._unanswered(error) from None
+        except wire.MalformedMessage as error:
+            raise self._exchange_error(error) from None
 
-    def _unanswered(self, error: Exception) -> SwitchError:
-        ended = isinstance(error, (wire.Closed, ConnectionError))
-        return (Ended if ended else SwitchError)(
-            f"the switch in {self.run_dir} did not answer ({'it ended' if ended else error}): "
+    def _exchange_error(self, error: Exception) -> SwitchError:
+        closed = isinstance(error, (wire.PeerClosed, ConnectionError))
+        return (Disconnected if closed else SwitchError)(
+            f"the switch in {self.run_dir} did not answer ({'it ended' if closed else error}): "
             f"see {self.run_dir.log}, then try again"
         )
 
-    def _granted(self, reply: wire.Message) -> wire.Message:
+    def _check_reply(self, reply: wire.Message) -> wire.Message:
         if not reply.get("ok"):
             if str(reply.get("error")).startswith(wire.UNKNOWN_REQUEST):
-                raise Unsupported(f"the switch in {self.run_dir} is too old for this command: {_UPGRADE}")
+                raise Unsupported(f"the switch in {self.run_dir} is too old for this command: {_UPGRADE_ADVICE}")
             raise Refused(str(reply.get("error") or "the switch refused without giving a reason"))
         return reply
 
-    def wait_end(self) -> None:
-        """Return when the switch closes the connection; TimeoutError."""
+    def wait_closed(self) -> None:
+        """Wait until the switch closes the connection. Raises TimeoutError if it does not."""
         try:
             while self._sock.recv(4096):
                 pass
@@ -103,36 +108,36 @@ class Connection:
             pass
 
 
-def connect(run_dir: RunDir, *, uid: int) -> Connection | None:
-    """A connection to the switch there; None when none is up.
+def connect(run_dir: RunDir, *, uid: int) -> ControlConnection | None:
+    """Connect to the switch in `run_dir` as user `uid`. Return None if none is up.
 
-    SwitchError when it is or may be somebody else's, does not admit this user, or the path cannot be one;
-    PermissionError never comes out.
+    Raises SwitchError, never PermissionError, if the path is invalid, access is denied, or the switch may be another
+    user's.
     """
     paths.check_path(run_dir)
     try:
         paths.check_owner(run_dir, uid, shared=True)
     except OSError as error:
         if isinstance(error, PermissionError):
-            raise _not_admitted(run_dir, uid) from None
+            raise _access_error(run_dir, uid) from None
         return None
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     try:
-        # A full queue is waited for by blocking sockets alone (unix(7)): no timeout of Python's before that.
+        # Only a blocking socket waits while the backlog is full (unix(7)), so Python's timeout is set afterwards.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("@ll", int(TIMEOUT), 0))
         sock.connect(run_dir.control)
         sock.settimeout(TIMEOUT)
-        connection = Connection(sock, run_dir)
+        connection = ControlConnection(sock, run_dir)
     except BlockingIOError:
         sock.close()
-        raise _no_answer(run_dir) from None
+        raise _timeout_error(run_dir) from None
     except (FileNotFoundError, ConnectionRefusedError):
         sock.close()
         return None
     except OSError as error:
         sock.close()
         if isinstance(error, PermissionError):
-            raise _not_admitted(run_dir, uid) from None
+            raise _access_error(run_dir, uid) from None
         raise SwitchError(f"cannot connect to {run_dir.control}: {error.strerror or error}") from None
     try:
         paths.check_private(run_dir)
@@ -152,13 +157,13 @@ def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
     """Send one request on a new connection to a switch that is known to be up. Raises SwitchError."""
     connection = connect(run_dir, uid=os.geteuid())
     if connection is None:
-        raise Ended(f"the switch in {run_dir} has just stopped: try again")
+        raise Disconnected(f"the switch in {run_dir} has just stopped: try again")
     with connection:
         return connection.request(request)
 
 
 def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
-    """Raises Unsupported if the switch lacks a capability. `needed` maps each option to the capability it needs."""
+    """Raise Unsupported if the switch lacks a capability. `needed` maps each option to the capability it needs."""
     if not needed:
         return
     try:
@@ -167,39 +172,44 @@ def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
         from appswitch.control.requests import GetStatus  # only a switch of an old release needs it
 
         status = request(run_dir, GetStatus())["result"]
-    if options := [option for option, capability in needed.items() if capability not in capabilities.of(status)]:
+    if options := [
+        option for option, capability in needed.items() if capability not in capabilities.from_status(status)
+    ]:
         raise Unsupported(
             f"the switch in {run_dir} is version {capabilities.release(status)}, "
-            f"which does not support {', '.join(options)}: {_UPGRADE}"
+            f"which does not support {', '.join(options)}: {_UPGRADE_ADVICE}"
         )
 
 
-def find(option: str | None, environ: Mapping[str, str], uid: int) -> Connection | None:
-    """The switch to use: the one named, else this user's own, else root's when it admits this user; None: none."""
-    chosen = paths.named(option, environ)
+def find(option: str | None, environ: Mapping[str, str], uid: int) -> ControlConnection | None:
+    """Connect to the switch that `option` (--run-dir) or the environment names, else the user's own, else root's.
+
+    Return None if it is not up, or if root's switch is the fallback and denies access.
+    """
+    chosen = paths.explicit_run_dir(option, environ)
     if chosen is not None:
         return connect(chosen, uid=uid)
-    connection = connect(paths.own(environ, uid), uid=uid)
+    connection = connect(paths.user_run_dir(environ, uid), uid=uid)
     if connection is None and uid != 0:
         try:
-            connection = connect(RunDir(paths.ROOTS), uid=uid)
+            connection = connect(RunDir(paths.SYSTEM_RUN_DIR), uid=uid)
         except SwitchError:
             return None
     return connection
 
 
-def home(option: str | None, environ: Mapping[str, str], uid: int) -> RunDir:
-    """Where this user's switch is, or would be started."""
-    return paths.named(option, environ) or paths.own(environ, uid)
+def run_dir_for(option: str | None, environ: Mapping[str, str], uid: int) -> RunDir:
+    """Return the run directory where this user's switch is, or would be started. `option` is the value of --run-dir."""
+    return paths.explicit_run_dir(option, environ) or paths.user_run_dir(environ, uid)
 
 
-def _no_answer(run_dir: RunDir) -> SwitchError:
+def _timeout_error(run_dir: RunDir) -> SwitchError:
     return SwitchError(
         f"the switch in {run_dir} does not answer: see {run_dir.log}, or stop it with `appswitch down --force`"
     )
 
 
-def _not_admitted(run_dir: RunDir, uid: int) -> SwitchError:
+def _access_error(run_dir: RunDir, uid: int) -> SwitchError:
     return SwitchError(
         f"the switch in {run_dir} denies access to user {uid}: use your own with --run-dir, or ask its owner to "
         "start it with --socket-mode 0666"

@@ -1,4 +1,4 @@
-"""The error that a switch reports to its clients."""
+"""`SwitchError`, the error that the switch and the commands report to the user."""
 
 
 class SwitchError(Exception):

@@ -1,4 +1,7 @@
-"""Stores why a switch stopped by itself, beside its run directory, until the next switch starts there."""
+"""Stores why a switch stopped by itself, in a file beside its run directory, so that commands can report it.
+
+The file remains until the next switch starts there.
+"""
 
 from __future__ import annotations
 

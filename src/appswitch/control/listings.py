@@ -1,4 +1,4 @@
-"""The last step from the control socket's results to the documents that the command line and the API both give."""
+"""Adds display fields to the switch's query results. The command line and the HTTP API share this, so they agree."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ Row = dict[str, Any]
 
 
 def user_name(uid: int) -> str:
-    """The user's name; the number for one who has none."""
+    """Return a user's name, or the UID as text if it has none."""
     try:
         return pwd.getpwuid(uid).pw_name
     except KeyError:
@@ -18,13 +18,15 @@ def user_name(uid: int) -> str:
 
 
 def programs(rows: list[Row]) -> list[Row]:
-    """Each gets its user's name, and its command as one line."""
+    """Add the user's name to each program, and join its command into one line."""
     return [row | {"user": user_name(row["uid"]), "command": shlex.join(row["command"])} for row in rows]
 
 
-def inspection(found: Row) -> Row:
-    return found | {"programs": programs(found["programs"])}
+def inspection(result: Row) -> Row:
+    """Format the programs in the result of `inspect`."""
+    return result | {"programs": programs(result["programs"])}
 
 
-def status(found: Row) -> Row:
-    return found | {"unserved": [row | {"command": shlex.join(row["command"])} for row in found.get("unserved", [])]}
+def status(result: Row) -> Row:
+    """Join the commands of the unserved programs (those that outlived their switch) in the result of `status`."""
+    return result | {"unserved": [row | {"command": shlex.join(row["command"])} for row in result.get("unserved", [])]}

@@ -1,14 +1,14 @@
-"""Where a switch lives: its run directory, what is in it, and whose it may be.
+"""A switch's run directory: where it is, what it contains, and the checks of its ownership.
 
-control.sock   where commands and starting programs connect
+control.sock   the control socket, for commands and starting programs
 api.sock       the HTTP API
-switch.lock    held (flock(2)) by the supervisor while it lives; its process id
-switch.log     what its processes had to say (logfile.py); after the end RUN_DIR.log
-table/ stats/ state/ l/   the service table, counters, what outlives a worker, listeners' sockets
-shared/        virtual IPs that several programs have: their UDP binds wait for the relay
-router.sock    where writers of the table tell the router what they changed
-udp.sock       where workers tell the relay which UDP sockets were bound
-dns.sock resolv.conf      the resolver, and what programs see as /etc/resolv.conf
+switch.lock    contains the supervisor's PID, and is locked (flock(2)) while the supervisor runs
+switch.log     the log of all the switch's processes (logfile.py); it becomes RUN_DIR.log when the switch stops
+table/ stats/ state/ l/   the service table, counters, state that outlives a worker, and listeners' sockets
+shared/        marks the virtual IPs that several programs share, whose UDP binds must wait for the relay
+router.sock    writers of the table notify the router of their changes here
+udp.sock       workers notify the relay of bound UDP sockets here
+dns.sock resolv.conf      the resolver's socket, and the file that programs see as /etc/resolv.conf
 """
 
 from __future__ import annotations
@@ -19,10 +19,10 @@ from collections.abc import Mapping
 
 from appswitch.control.errors import SwitchError
 
-ROOTS = "/run/appswitch"
-ENVIRONMENT = "APPSWITCH_RUN_DIR"
-#: sun_path holds 108 bytes, the last of them a zero (unix(7)).
-_SUN_PATH = 107
+SYSTEM_RUN_DIR = "/run/appswitch"
+RUN_DIR_VARIABLE = "APPSWITCH_RUN_DIR"
+#: sun_path holds 108 bytes, including the terminating NUL (unix(7)).
+_MAX_SOCKET_PATH = 107
 _OTHERS_WRITE = stat.S_IWGRP | stat.S_IWOTH
 _SOCKETS = ("control.sock", "api.sock", "dns.sock", "dns.sock.new", "udp.sock", "router.sock")
 _KNOWN_FILES = (*_SOCKETS, "resolv.conf", "switch.log", "switch.log.old", "switch.log.new")
@@ -30,7 +30,7 @@ _KNOWN_DIRECTORIES = ("table", "stats", "state", "l", "shared")
 
 
 class RunDir:
-    """A run directory's paths."""
+    """The paths in and beside a run directory."""
 
     __slots__ = ("path",)
 
@@ -70,17 +70,17 @@ class RunDir:
 
     @property
     def last_log(self) -> str:
-        """The log of the switch that was here last, when it has gone down."""
+        """The log of the previous switch, kept after it has stopped."""
         return f"{self.path}.log"
 
     @property
     def last_failure(self) -> str:
-        """Why the previous switch stopped, if it did so by itself (last_failure.py)."""
+        """The file that says why the previous switch stopped by itself (last_failure.py)."""
         return f"{self.path}.failure"
 
     @property
     def unserved(self) -> str:
-        """Which programs have outlived their switch (unserved_programs.py)."""
+        """The file that lists the programs that have outlived their switch (unserved_programs.py)."""
         return f"{self.path}.unserved"
 
     @property
@@ -109,42 +109,42 @@ class RunDir:
         return f"{self.path}/resolv.conf"
 
 
-def own(environ: Mapping[str, str], uid: int) -> RunDir:
-    """The directory of this user's own switch when none is named."""
+def user_run_dir(environ: Mapping[str, str], uid: int) -> RunDir:
+    """Return the default run directory of this user's own switch."""
     if uid == 0:
-        return RunDir(ROOTS)
-    session = environ.get("XDG_RUNTIME_DIR", "")
+        return RunDir(SYSTEM_RUN_DIR)
+    runtime_dir = environ.get("XDG_RUNTIME_DIR", "")
     try:
-        if os.path.isabs(session) and os.stat(session).st_uid == uid:
-            return RunDir(f"{session}/appswitch")
+        if os.path.isabs(runtime_dir) and os.stat(runtime_dir).st_uid == uid:
+            return RunDir(f"{runtime_dir}/appswitch")
     except OSError:
         pass
     return RunDir(f"/tmp/appswitch-{uid}")
 
 
 def user_state(environ: Mapping[str, str]) -> str:
-    """The directory for a user's files that outlive a switch."""
+    """Return the directory for a user's files that outlive a switch."""
     base = environ.get("XDG_STATE_HOME", "")
     if not os.path.isabs(base):
         base = os.path.join(environ.get("HOME", "/nonexistent"), ".local/state")
     return f"{base}/appswitch"
 
 
-def named(option: str | None, environ: Mapping[str, str]) -> RunDir | None:
-    """The directory that the user named, by `--run-dir` or in the environment. SwitchError."""
+def explicit_run_dir(option: str | None, environ: Mapping[str, str]) -> RunDir | None:
+    """Return the directory that --run-dir or the environment names, if any. Raises SwitchError if `option` is ""."""
     if option == "":
         raise SwitchError("--run-dir needs the name of a directory: give one, or leave it out")
-    path = option or environ.get(ENVIRONMENT)
+    path = option or environ.get(RUN_DIR_VARIABLE)
     return RunDir(path) if path else None
 
 
 def check_path(run_dir: RunDir) -> None:
-    """SwitchError when the control socket's path does not fit into a socket address, or LMDB would not take it."""
+    """Raise SwitchError if the path is not UTF-8, which LMDB needs, or is too long for a socket address."""
     try:
         run_dir.path.encode()
     except UnicodeEncodeError:
         raise SwitchError(f"the run directory's path {run_dir} is not UTF-8: choose another with --run-dir") from None
-    excess = len(os.fsencode(run_dir.control)) - _SUN_PATH
+    excess = len(os.fsencode(run_dir.control)) - _MAX_SOCKET_PATH
     if excess > 0:
         raise SwitchError(
             f"the run directory's path {run_dir} is {excess} bytes too long for a socket's address (unix(7)): "
@@ -153,24 +153,24 @@ def check_path(run_dir: RunDir) -> None:
 
 
 def check_owner(run_dir: RunDir, uid: int, *, shared: bool) -> None:
-    """SwitchError unless the directory is this user's; with `shared`, root's will do as well.
+    """Raise SwitchError unless user `uid` owns the directory. Raises FileNotFoundError if it does not exist.
 
-    Whoever owns the directory answers for the switch in it, and sees all that its programs do. Root may look
-    at anybody's. FileNotFoundError when there is none.
+    The owner controls the switch in it, and sees all that its programs do. With `shared`, root's directory is accepted
+    too, and root may use any user's.
     """
-    found = os.lstat(run_dir.path)
-    if not stat.S_ISDIR(found.st_mode):
-        what = "a symbolic link" if stat.S_ISLNK(found.st_mode) else "no directory"
-        raise SwitchError(f"{run_dir} is {what}: choose another run directory with --run-dir")
+    info = os.lstat(run_dir.path)
+    if not stat.S_ISDIR(info.st_mode):
+        kind = "a symbolic link" if stat.S_ISLNK(info.st_mode) else "no directory"
+        raise SwitchError(f"{run_dir} is {kind}: choose another run directory with --run-dir")
     allowed = {uid, 0} if shared else {uid}
-    if found.st_uid not in allowed and not (shared and uid == 0):
+    if info.st_uid not in allowed and not (shared and uid == 0):
         raise SwitchError(
-            f"{run_dir} belongs to user {found.st_uid}, not to user {uid}: choose another directory with --run-dir"
+            f"{run_dir} belongs to user {info.st_uid}, not to user {uid}: choose another directory with --run-dir"
         )
 
 
 def check_private(run_dir: RunDir) -> None:
-    """SwitchError when others can write to the directory: they can put a switch of theirs into this one's place."""
+    """Raise SwitchError if other users can write to the directory, because they could substitute their own switch."""
     mode = os.stat(run_dir.path).st_mode
     if mode & _OTHERS_WRITE:
         raise SwitchError(
@@ -180,7 +180,7 @@ def check_private(run_dir: RunDir) -> None:
 
 
 def prepare(run_dir: RunDir, uid: int) -> None:
-    """Make the directory, or see that the one there is this user's and was made by a switch or is empty."""
+    """Create the directory, or check that it is this user's and is empty or a switch's. Raises SwitchError."""
     check_path(run_dir)
     try:
         os.mkdir(run_dir.path, 0o700)
@@ -191,23 +191,23 @@ def prepare(run_dir: RunDir, uid: int) -> None:
             f"cannot create the run directory {run_dir} ({error.strerror}): choose another with --run-dir"
         ) from None
     try:
-        found = os.listdir(run_dir.path)
-        if found and "switch.lock" not in found:
+        entries = os.listdir(run_dir.path)
+        if entries and "switch.lock" not in entries:
             raise SwitchError(
                 f"{run_dir} holds other files: give --run-dir a directory that is empty or does not exist yet"
             )
-        # Others pass through root's to its control socket, whose own mode says who may connect.
+        # Other users must traverse root's directory to reach the control socket, whose own mode controls access.
         os.chmod(run_dir.path, 0o755 if uid == 0 else 0o700)
         for name in os.listdir(run_dir.path):
             _check_owner_of_file(f"{run_dir}/{name}", uid)
     except FileNotFoundError:
-        pass  # a switch that goes down removes it just now: whoever opens the lock begins anew
+        pass  # a stopping switch has just removed it; the caller retries when it opens the lock
     except OSError as error:
         raise SwitchError(f"cannot use the run directory {run_dir}: {error.strerror}") from None
 
 
 def _check_owner_of_file(path: str, uid: int) -> None:
-    """SwitchError when somebody else has put it into a directory that others could write to."""
+    """Raise SwitchError if another user owns the file, having created it while the directory was writable."""
     try:
         owner = os.lstat(path).st_uid
     except FileNotFoundError:
@@ -219,43 +219,43 @@ def _check_owner_of_file(path: str, uid: int) -> None:
 
 
 def wipe(run_dir: RunDir, *, keep_log: bool) -> None:
-    """Remove what a former switch left, and nothing else; with `keep_log`, its log stays as switch.log.old.
+    """Remove only the files that a previous switch has left. With `keep_log`, keep its log as switch.log.old.
 
-    SwitchError when something cannot be removed.
+    Raises SwitchError if a file cannot be removed.
     """
-    import shutil  # here, for `appswitch run` need not wait for it
+    import shutil  # imported late, because `appswitch run` does not need it
 
-    at = run_dir.log
+    path = run_dir.log
     try:
         if keep_log and os.path.exists(run_dir.log):
             os.replace(run_dir.log, run_dir.log + ".old")
         for name in _KNOWN_FILES:
-            at = f"{run_dir}/{name}"
-            if os.path.lexists(at) and not (keep_log and name == "switch.log.old"):
-                os.unlink(at)
+            path = f"{run_dir}/{name}"
+            if os.path.lexists(path) and not (keep_log and name == "switch.log.old"):
+                os.unlink(path)
         for name in _KNOWN_DIRECTORIES:
-            at = f"{run_dir}/{name}"
-            if os.path.lexists(at):
-                shutil.rmtree(at)
+            path = f"{run_dir}/{name}"
+            if os.path.lexists(path):
+                shutil.rmtree(path)
     except FileNotFoundError:
-        pass  # somebody else removes it all
+        pass  # another process is removing the whole directory
     except OSError as error:
         raise SwitchError(
-            f"{at}, which is in the way of a new switch, cannot be removed ({error.strerror or error}): remove it"
+            f"{path}, which is in the way of a new switch, cannot be removed ({error.strerror or error}): remove it"
         ) from None
 
 
-def furnish(run_dir: RunDir) -> None:
-    """Make the directories below; only this user may enter them."""
+def create_subdirectories(run_dir: RunDir) -> None:
+    """Create the subdirectories, accessible only to this user."""
     for name in _KNOWN_DIRECTORIES:
         os.mkdir(f"{run_dir}/{name}", 0o700)
 
 
 def is_lock(run_dir: RunDir, fd: int) -> bool:
-    """Is this descriptor that of the lock file there?"""
+    """Return whether `fd` refers to the directory's current lock file."""
     try:
-        found = os.stat(run_dir.lock)
+        on_disk = os.stat(run_dir.lock)
     except FileNotFoundError:
         return False
-    ours = os.fstat(fd)
-    return (found.st_dev, found.st_ino) == (ours.st_dev, ours.st_ino)
+    opened = os.fstat(fd)
+    return (on_disk.st_dev, on_disk.st_ino) == (opened.st_dev, opened.st_ino)

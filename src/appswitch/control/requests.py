@@ -25,7 +25,7 @@ Seconds = Annotated[float, (0, 10**12)]
 PositiveInt32 = Annotated[int, (1, 2**31 - 1)]
 
 
-# Queries. Each is answered by a process of its own.
+# Queries. The switch answers each in a forked process.
 
 
 class GetStatus(ControlRequest, op="status"): ...
@@ -91,7 +91,7 @@ class AskHosts(ControlRequest, op="hosts"):
 
 
 class ClusterQuery(ControlRequest):
-    """A query about the last `seconds`. For `all_hosts`, the switch asks each host for its `part` and merges them."""
+    """A query about the last `seconds`. With `all_hosts`, the switch asks each host with `part` set, and merges."""
 
     seconds: Seconds | None = None
     all_hosts: bool = False
@@ -121,7 +121,10 @@ class ListEvents(HistoryQuery, op="events"):
 
 
 class ManagePolicy(ControlRequest, op="policy"):
-    """`show` takes a `version`. `apply` replaces the version `after` with `text`, compressed and in base64."""
+    """Reads or changes the policy. `show` takes a `version`. `apply` replaces version `after` with `text`.
+
+    `text` is compressed and in base64. `cut` also closes the open connections that the new policy denies.
+    """
 
     action: Literal["history", "show", "inventory", "apply"]
     version: str | None = None
@@ -148,7 +151,7 @@ class Drain(ControlRequest, op="drain"):
 
 
 class ChangeTags(ControlRequest, op="tag"):
-    """Each change is KEY=VALUE or KEY-."""
+    """Changes the tags of the `target` programs. Each change is KEY=VALUE to set a tag, or KEY- to remove one."""
 
     target: str
     changes: Sequence[str]
@@ -156,15 +159,17 @@ class ChangeTags(ControlRequest, op="tag"):
 
 
 class OpenPort(ControlRequest, op="open"):
+    """Opens a running program's port to browsers, as `run --open` does."""
+
     program: int
     port: Annotated[int, (1, 65535)]
 
 
-# The compiled launcher (native/launcher/requests.c), which sends each byte of a string as one character
+# Requests of the compiled launcher (native/launcher/requests.c). It sends each byte of a string as one character.
 
 
 class CheckLaunch(ControlRequest, op="launch-check"):
-    """Each of the `arguments` of `appswitch run` ends with a NUL."""
+    """Asks whether the launcher can handle these `arguments` of `appswitch run`. Each argument ends with a NUL."""
 
     build: str
     run_dir: str
@@ -186,14 +191,17 @@ class DescribeVeth(ControlRequest, op="launch-veth"):
 
 
 class ServeContainer(ControlRequest, op="container"):
-    """The runc wrapper sends its protocol `version`. The process that serves it may report a `firewalled` sandbox."""
+    """Comes from the runc wrapper, with its protocol `version`, or reports a container's `firewalled` sandbox."""
 
     version: int | None = None
     firewalled: int | None = None
 
 
 class ReportKubernetes(ControlRequest, op="kubernetes"):
-    """The node agent's changes; None removes an entry. A pod is its tags, whether a policy selects it, and its UID."""
+    """Reports the node agent's changes. A value of None removes an entry.
+
+    Each pod has its tags, whether a NetworkPolicy selects it, and its UID.
+    """
 
     services: Mapping[str, object] = {}
     pods: Mapping[str, tuple[Sequence[str], bool | None, str] | None] = {}
@@ -230,7 +238,7 @@ class UpgradeSwitch(ControlRequest, op="upgrade"):
 
 
 class JoinCluster(ControlRequest, op="join"):
-    """With `rejoin`, it succeeds even if no member answers."""
+    """Makes the switch a member of a cluster. With `rejoin`, it succeeds even if no member answers."""
 
     cluster: Mapping[str, str | None]
     rejoin: bool = False
@@ -244,7 +252,7 @@ class GetToken(ControlRequest, op="token"): ...
 
 
 class ManageKeys(ControlRequest, op="key"):
-    """`key` is the secret to add, or the name of the key to use or remove."""
+    """Lists or changes the cluster's keys. `key` is the secret to add, or the name of the key to use or remove."""
 
     action: Annotated[str, frozenset({"list", "add", "use", "remove"})]
     key: str | None = None

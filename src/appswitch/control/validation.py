@@ -1,6 +1,6 @@
-"""Turns a client's JSON, which may contain anything, into a typed request. Pure.
+"""Turns the untrusted JSON of a control socket client into a typed request of `requests.py`. No I/O.
 
-This checks types and ranges. Handlers check only what depends on the switch's state or on a value's meaning.
+This module checks types and ranges. Handlers check only what depends on the switch's state or on a value's meaning.
 """
 
 from __future__ import annotations
@@ -24,7 +24,9 @@ _SCALARS = {str: "a string", int: "an integer", float: "a number", bool: "true o
 
 
 def parse(message: wire.Message) -> ControlRequest:
-    """Raises SwitchError if the message is invalid. Ignores unknown keys, because a newer command may send them."""
+    """Return the typed request, or raise SwitchError. Unknown keys are ignored, because newer commands may send
+    them.
+    """
     op = message.get("op")
     if not isinstance(op, str) or op not in TYPES:
         raise SwitchError(f"{wire.UNKNOWN_REQUEST}: use the `appswitch` that started it")
@@ -44,6 +46,8 @@ def malformed(problem: str) -> SwitchError:
 
 
 class Schema(NamedTuple):
+    """The check of one field, with a description of its valid values for error messages."""
+
     description: str
     accepts: Callable[[Any], bool]
 

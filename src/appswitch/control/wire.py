@@ -1,10 +1,9 @@
-"""The control socket's wire format.
+"""The wire format of the control socket, a Unix stream socket between clients and the switch's supervisor.
 
-Clients and supervisor: a stream Unix socket; each message is a length (4 bytes, big endian) and a JSON object;
-descriptors travel with its first byte (SCM_RIGHTS, unix(7)). One reply for each request, no pipelining.
-The switch's own processes use `appswitch.channel` instead.
+Each message is a length (4 bytes, big endian) and a JSON object. Descriptors travel with its first byte (SCM_RIGHTS,
+unix(7)). Each request gets one reply, without pipelining. The switch's own processes use `appswitch.channel` instead.
 
-Pure standard library: `appswitch run` imports it.
+This module uses only the standard library, because `appswitch run` imports it.
 """
 
 from __future__ import annotations
@@ -19,22 +18,22 @@ from typing import Annotated, Any, ClassVar, Self, dataclass_transform
 from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 
 REQUEST_LIMIT = 1 << 20
-#: Some 200 bytes for each service that `appswitch services` lists.
+#: Replies can be large: `appswitch services` takes about 200 bytes for each service.
 REPLY_LIMIT = 256 << 20
-#: Descriptors that may come with one message.
+#: The maximum number of descriptors in one message.
 FDS_LIMIT = 16
 
 _LENGTH = struct.Struct("!I")
 _CREDENTIALS = struct.Struct("=iII")
 
 Message = dict[str, Any]
-#: How every version begins its reply to an unknown `op`.
+#: The start of every version's error message for an unknown `op`.
 UNKNOWN_REQUEST = "the switch does not know this request"
 
 
 @dataclass_transform(kw_only_default=True, eq_default=False)
 class ControlRequest:
-    """The base of the types in `requests.py`. To mypy they are dataclasses, but `run` need not import that module.
+    """The base class of requests. mypy treats them as dataclasses, but `run` is spared the import of `dataclasses`.
 
     Only the fields that were set are sent. A field's JSON key is its name without a trailing underscore.
     """
@@ -64,7 +63,7 @@ class GetCapabilities(ControlRequest, op="capabilities"): ...
 
 
 class RegisterProgram(ControlRequest, op="register"):
-    """Asks for a program's identity. The first five fields are a `ProgramSpec`, and the last three are root's alone."""
+    """Asks for a program's identity. The first five fields are a `ProgramSpec`. Only root may set the last three."""
 
     name: str | None = None
     ip: str | None = None
@@ -84,57 +83,57 @@ class AttachDescriptors(ControlRequest, op="attach"):
     fds: dict[str, int]
 
 
-class Malformed(ValueError):
-    """These bytes are no message of ours."""
+class MalformedMessage(ValueError):
+    """The bytes are not a valid message, or a message exceeds a limit."""
 
 
-class Closed(ConnectionError):
-    """The other side has gone."""
+class PeerClosed(ConnectionError):
+    """The peer has closed the connection."""
 
 
 def encode(message: Message, limit: int = REQUEST_LIMIT) -> bytes:
     body = json.dumps(message, separators=(",", ":")).encode()
     if len(body) > limit:
-        raise Malformed(f"a message of {len(body)} bytes is longer than {limit}")
+        raise MalformedMessage(f"a message of {len(body)} bytes is longer than {limit}")
     return _LENGTH.pack(len(body)) + body
 
 
-#: How the reply begins to a request that was granted, when the rest is its result and a brace.
-_GRANTED = b'{"ok":true,"result":'
+#: The start of a successful reply that contains only a result. The result and a closing brace follow.
+_RESULT_PREFIX = b'{"ok":true,"result":'
 
 
-def granted(document: str) -> bytes:
-    """The reply to a request that was granted, with this JSON as its result."""
-    body = b"%b%b}" % (_GRANTED, document.encode())
+def encode_result(document: str) -> bytes:
+    """Encode a successful reply whose result is the JSON text `document`."""
+    body = b"%b%b}" % (_RESULT_PREFIX, document.encode())
     if len(body) > REPLY_LIMIT:
-        raise Malformed(f"a message of {len(body)} bytes is longer than {REPLY_LIMIT}")
+        raise MalformedMessage(f"a message of {len(body)} bytes is longer than {REPLY_LIMIT}")
     return _LENGTH.pack(len(body)) + body
 
 
-def parts(*values: bytes) -> bytes:
-    """A reply for the compiled launcher, which reads no JSON: a zero byte, then each value after its length."""
+def encode_parts(*values: bytes) -> bytes:
+    """Encode a reply for the compiled launcher, which reads no JSON: a zero byte, then length-prefixed values."""
     body = b"\0" + b"".join(_LENGTH.pack(len(value)) + value for value in values)
     return _LENGTH.pack(len(body)) + body
 
 
-def result(body: bytes) -> str | None:
-    """The JSON that such a reply has as its result; None for any other."""
-    return body[len(_GRANTED) : -1].decode() if body.startswith(_GRANTED) else None
+def result_text(body: bytes) -> str | None:
+    """Return the JSON text of the result in a reply from `encode_result`, or None for any other reply."""
+    return body[len(_RESULT_PREFIX) : -1].decode() if body.startswith(_RESULT_PREFIX) else None
 
 
 def decode(body: bytes) -> Message:
-    """A message from the bytes after the length; Malformed when they are not one JSON object."""
+    """Decode the bytes after the length. Raises MalformedMessage if they are not one JSON object."""
     try:
         message = json.loads(body)
     except (ValueError, RecursionError):
-        raise Malformed("it is not JSON") from None
+        raise MalformedMessage("it is not JSON") from None
     if not isinstance(message, dict):
-        raise Malformed("it is not a JSON object")
+        raise MalformedMessage("it is not a JSON object")
     return message
 
 
-class Incoming:
-    """Bytes and descriptors as they arrive, until they make a message. The descriptors are its own until taken."""
+class MessageReader:
+    """Buffers received bytes and descriptors until a message is complete. It owns the descriptors until `take`."""
 
     def __init__(self, limit: int = REQUEST_LIMIT) -> None:
         self._limit = limit
@@ -142,27 +141,31 @@ class Incoming:
         self._fds: list[int] = []
 
     def receive(self, sock: socket.socket) -> None:
-        """Read once. BlockingIOError when nothing is there, Closed at the end, Malformed when there is too much."""
+        """Read from the socket once.
+
+        Raises BlockingIOError if there is no data, PeerClosed at end of file, and MalformedMessage for too many
+        descriptors.
+        """
         data, fds = receive_with_fds(sock, max_fds=FDS_LIMIT)
         self._fds += fds
         if not data:
-            raise Closed("the connection was closed")
+            raise PeerClosed("the connection was closed")
         self._data += data
         if len(self._fds) > FDS_LIMIT:
-            raise Malformed(f"more than {FDS_LIMIT} descriptors were attached")
+            raise MalformedMessage(f"more than {FDS_LIMIT} descriptors were attached")
 
     def take(self) -> tuple[Message, list[int]] | None:
-        """The message that has arrived whole, with its descriptors; None when more must come."""
-        whole = self.take_body()
-        return None if whole is None else (decode(whole[0]), whole[1])
+        """Remove and return the next message with its descriptors, or None if it is incomplete."""
+        complete = self.take_body()
+        return None if complete is None else (decode(complete[0]), complete[1])
 
     def take_body(self) -> tuple[bytes, list[int]] | None:
-        """The same before it is decoded."""
+        """Like `take`, but do not decode the message."""
         if len(self._data) < _LENGTH.size:
             return None
         (length,) = _LENGTH.unpack_from(self._data)
         if length > self._limit:
-            raise Malformed(f"a message of {length} bytes is longer than {self._limit}")
+            raise MalformedMessage(f"a message of {length} bytes is longer than {self._limit}")
         end = _LENGTH.size + length
         if len(self._data) < end:
             return None
@@ -173,43 +176,43 @@ class Incoming:
         return body, fds
 
     def close(self) -> None:
-        """Give back the descriptors of a message that never became whole."""
+        """Close the descriptors of an incomplete message."""
         for fd in self._fds:
             os.close(fd)
         self._fds = []
 
 
 def send(sock: socket.socket, message: Message, fds: Sequence[int] = (), limit: int = REQUEST_LIMIT) -> None:
-    """Send all of a message on a blocking socket; OSError (TimeoutError) when that fails."""
+    """Send a message on a blocking socket. Raises OSError, such as TimeoutError, if that fails."""
     send_all(sock, encode(message, limit), fds)
 
 
 def send_all(sock: socket.socket, message: bytes, fds: Sequence[int] = ()) -> None:
-    """The same with a message that is encoded already."""
+    """Like `send`, for a message that is already encoded."""
     data = memoryview(message)
     sent = send_with_fds(sock, data, fds) if fds else 0
-    if sent < len(data):  # a send of nothing fails when the other side has answered and gone already
+    if sent < len(data):  # an empty send would fail if the peer has already replied and closed
         sock.sendall(data[sent:], socket.MSG_NOSIGNAL)
 
 
 def receive(sock: socket.socket) -> Message:
-    """The next reply on a blocking socket; Closed, Malformed, or OSError (TimeoutError)."""
+    """Receive the next reply on a blocking socket. Raises PeerClosed, MalformedMessage or OSError."""
     return decode(receive_body(sock))
 
 
 def receive_body(sock: socket.socket) -> bytes:
-    """The same before it is decoded."""
-    incoming = Incoming(REPLY_LIMIT)
+    """Like `receive`, but do not decode the reply."""
+    reader = MessageReader(REPLY_LIMIT)
     try:
-        while (whole := incoming.take_body()) is None:
-            incoming.receive(sock)
-        return whole[0]
+        while (complete := reader.take_body()) is None:
+            reader.receive(sock)
+        return complete[0]
     finally:
-        incoming.close()
+        reader.close()
 
 
-def credentials(sock: socket.socket) -> tuple[int, int]:
-    """(process id, user id) of who connected, or of who listens (SO_PEERCRED, unix(7))."""
+def peer_credentials(sock: socket.socket) -> tuple[int, int]:
+    """Return the PID and UID of the socket's peer (SO_PEERCRED, unix(7))."""
     raw = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
     pid, uid, _ = _CREDENTIALS.unpack(raw)
     return pid, uid

@@ -37,7 +37,7 @@ class Agent:
     def __init__(self, api: Api, state: State, run_dir: RunDir, ready_file: Path | None) -> None:
         self._api, self._state, self._run_dir, self._ready_file = api, state, run_dir, ready_file
         self._updates: queue.SimpleQueue[Update | Exception] = queue.SimpleQueue()
-        self._connection: client.Connection | None = None
+        self._connection: client.ControlConnection | None = None
         self._sent: Report = {}
         self._status = ""
         self._warnings: set[str] = set()

@@ -129,4 +129,4 @@ def _listener(path: str) -> int:
     """The process that listens at this socket, or 0."""
     with socket.socket(socket.AF_UNIX) as sock:
         sock.settimeout(RESTART_TIMEOUT)
-        return 0 if sock.connect_ex(path) else wire.credentials(sock)[0]
+        return 0 if sock.connect_ex(path) else wire.peer_credentials(sock)[0]

@@ -77,7 +77,7 @@ def set_up(containerd_socket: str, settings: Mapping[str, str]) -> None:
 
 def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) -> None:
     command = release / "bin/appswitch"
-    run_dir = RunDir(settings.get(paths.ENVIRONMENT, paths.ROOTS))
+    run_dir = RunDir(settings.get(paths.RUN_DIR_VARIABLE, paths.SYSTEM_RUN_DIR))
     if (connection := client.connect(run_dir, uid=0)) is not None:
         connection.close()
     if host.has_systemd():

@@ -114,7 +114,7 @@ class _RuntimeCall:
         self._runtime, self._run_dir, self._containers, self._egress = runtime, run_dir, containers, egress
         #: The container's config.json, once it has been read.
         self.config: Document = {}
-        self._pid, _ = wire.credentials(runtime)
+        self._pid, _ = wire.peer_credentials(runtime)
         caller = Path(f"/proc/{self._pid}")
         if not self._pid or not (caller / "ns/pid").samefile("/proc/self/ns/pid"):
             raise Refusal("engine and switch are in different PID namespaces: start the switch beside the engine")
@@ -269,7 +269,7 @@ class _RuntimeCall:
         programs = [entry.number for entry in self._programs()]
         action, deadline = draining.WITHDRAW, time.monotonic() + container_options.drain + _DRAIN_GRACE
         while time.monotonic() < deadline and (switch := client.connect(self._run_dir, uid=0)):
-            with switch, suppress(client.Ended):
+            with switch, suppress(client.Disconnected):
                 request = Drain(action=action, programs=programs, seconds=container_options.drain)
                 if not any(row["waiting"] for row in switch.request(request)["result"]):
                     return
@@ -294,7 +294,7 @@ class _RuntimeCall:
             self._warn(registration["pid"], native.exec_warning(config["process"], process))
             init.release(to_init)
 
-    def _switch(self) -> client.Connection:
+    def _switch(self) -> client.ControlConnection:
         switch = client.connect(self._run_dir, uid=0)
         if switch is None:
             raise SwitchError("the switch has gone down: start it with `sudo appswitch up`, then try again")

@@ -244,7 +244,7 @@ def default_name(run_dir: RunDir) -> str:
 
 def file_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
     """Return the path of the file that saves a switch's membership across restarts. It contains the cluster's keys."""
-    if run_dir != paths.own(environ, uid):
+    if run_dir != paths.user_run_dir(environ, uid):
         return f"{run_dir}.cluster"
     if uid == 0:
         return f"{_STATE}/cluster.json"

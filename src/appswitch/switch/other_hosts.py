@@ -98,7 +98,7 @@ def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Host
             message = {"uid": None if uid in (0, os.geteuid()) else uid, "requests": requests}
             wire.send(router, message, limit=wire.REPLY_LIMIT)
             replies = wire.receive(router)
-    except (OSError, wire.Malformed):
+    except (OSError, wire.MalformedMessage):
         problem = "it was not asked, because this host's router does not answer: see `appswitch status`"
         return HostAnswers(answers={}, problems=dict.fromkeys(requests, problem), unreached=list(requests))
     return HostAnswers(

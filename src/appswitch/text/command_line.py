@@ -39,8 +39,8 @@ class Option:
 class Values:
     """What was given: the values of each option in order, and the words after the options."""
 
-    def __init__(self, found: dict[str, list[str]], words: list[str]) -> None:
-        self._found, self.words = found, words
+    def __init__(self, found: dict[str, list[str]], args: list[str]) -> None:
+        self._found, self.args = found, args
 
     def flag(self, name: str) -> bool:
         return name in self._found
@@ -89,13 +89,13 @@ def parse(
         if option.short:
             known[option.short] = option
     found: dict[str, list[str]] = {}
-    rest, words = list(argv), []
+    rest, args = list(argv), []
     while rest:
         if not rest[0].startswith("-") or rest[0] == "-":
             if not mixed:
                 break
-            words.append(rest.pop(0))
-            if starts_command(words):
+            args.append(rest.pop(0))
+            if starts_command(args):
                 break
             continue
         word = rest.pop(0)
@@ -129,8 +129,8 @@ def parse(
         if wanted.name in found and not wanted.many:
             raise UsageError(f"{name} was given twice")
         found.setdefault(wanted.name, []).append(value)
-    words += rest
-    return Values(found, words)
+    args += rest
+    return Values(found, args)
 
 
 def either(choices: Sequence[str]) -> str:

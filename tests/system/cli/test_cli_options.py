@@ -16,14 +16,14 @@ def test_options_end_at_the_first_word() -> None:
     values = read(RUN, ["--name", "web", "server", "--name", "x", "--", "y"])
     assert values is not None
     assert values.one("--name") == "web"
-    assert values.words == ["server", "--name", "x", "--", "y"]
+    assert values.args == ["server", "--name", "x", "--", "y"]
 
 
 def test_options_end_at_two_dashes() -> None:
     values = read(RUN, ["--tag=a=1", "--tag", "b=2", "--", "--name", "--"])
     assert values is not None
     assert values.all("--tag") == ["a=1", "b=2"]
-    assert values.words == ["--name", "--"]
+    assert values.args == ["--name", "--"]
 
 
 def test_an_empty_value_is_a_value() -> None:

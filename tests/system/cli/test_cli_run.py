@@ -248,7 +248,7 @@ def test_an_ordinary_user_takes_his_own_switch_else_roots_if_it_admits_him(new_s
     ORDINARY.give(session)
     script = (
         "import os\nfrom appswitch.control import client, paths\n"
-        f"paths.ROOTS = {str(roots.run_dir)!r}\n"
+        f"paths.SYSTEM_RUN_DIR = {str(roots.run_dir)!r}\n"
         f"found = client.find(None, {{'XDG_RUNTIME_DIR': {str(session)!r}}}, os.geteuid())\n"
         "print(found.run_dir if found else None)"
     )

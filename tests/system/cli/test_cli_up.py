@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli.checks import Facts, host
+from appswitch.cli.checks import HostFacts, host
 from appswitch.control.paths import RunDir
 from support import modes
 from support.command import installed_command
@@ -74,7 +74,7 @@ def test_a_released_switch(
     else:
         switch.cli(*run)
         switch.cli("drain", "--host", ".")
-    facts = Facts(modes.MYSELF.uid, RunDir(str(switch.run_dir)), None, switch.ask("status"), [], [])
+    facts = HostFacts(modes.MYSELF.uid, RunDir(str(switch.run_dir)), None, switch.ask("status"), [], [])
     [note] = [finding for finding in host.switch(facts) if finding.mend == "`appswitch up --upgrade`"]
     assert note.text.startswith(f"{version} is up")
 

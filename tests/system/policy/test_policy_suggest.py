@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from appswitch.cli.policy.observed import late_hosts, of_connections, of_flow, passed_flows
+from appswitch.cli.policy.observed import coverage_gaps, passed_flows, seen_in_connections, seen_in_flow
 from appswitch.control.requests import ListFlows
 from appswitch.model.address import pack
 from appswitch.model.flow import VERDICTS, matches
@@ -110,15 +110,15 @@ def test_a_busy_pair_hides_no_other():
         return {"flows": found[-request.limit :], "warnings": ["overwritten"]}
 
     found, gaps = passed_flows(ask, ListFlows(limit=5), ["cron"], ["db:80", "db:81", "mail:80"])
-    assert set(map(of_flow, found)) == set(map(of_flow, rows))
+    assert set(map(seen_in_flow, found)) == set(map(seen_in_flow, rows))
     assert (gaps[0], "more flows" in gaps[1]) == ("overwritten", True)
 
 
 def test_hosts_that_came_late_or_left_are_named():
     states = {"one": ("alive", 90), "old": ("alive", 0), "new": ("alive", 90), "gone": ("left", 90)}
     members = [{"name": name, "own": name == "one", "state": s, "since": iso(t)} for name, (s, t) in states.items()]
-    assert [text.split()[1] for text in late_hosts(10, members, [], 50, 100)] == ["one", "new", "gone"]
-    assert list(late_hosts(60, [], [], 50, 100)) == []
+    assert [text.split()[1] for text in coverage_gaps(10, members, [], 50, 100)] == ["one", "new", "gone"]
+    assert list(coverage_gaps(60, [], [], 50, 100)) == []
 
 
 def test_loopback_connections_stay_within_their_virtual_ip():
@@ -128,4 +128,4 @@ def test_loopback_connections_stay_within_their_virtual_ip():
 
     app, sidecar, other = program("app"), program("sidecar"), program("other", "10.0.0.2")
     ends = [end("app", "client"), end("sidecar", "server"), end("other", "server"), None]
-    assert list(of_connections(ends, [app, sidecar, other], [])) == [seen(app, sidecar)]
+    assert list(seen_in_connections(ends, [app, sidecar, other], [])) == [seen(app, sidecar)]

@@ -171,9 +171,17 @@ def test_malformed_replies_under_sanitizers(run_dir: Path) -> None:
 
     malformed = [b"", b"\0\0", b"\xff" * 4, framed(b""), framed(b"\0"), framed(b"\0\0\0"), framed(b"\0" + b"\xff" * 8)]
     malformed += [framed(bytes(size)) for size in ((128 << 10) - 1, 128 << 10)]
-    malformed += [wire.encode({"ok": False, "error": "the switch does not know this request"}), wire.parts(b"", b"")]
-    for reply in (*malformed, wire.parts(b"\0"), wire.parts(struct.pack("!I", 1)), wire.parts(b"\xff" * 4)):
+    malformed += [
+        wire.encode({"ok": False, "error": "the switch does not know this request"}),
+        wire.encode_parts(b"", b""),
+    ]
+    for reply in (
+        *malformed,
+        wire.encode_parts(b"\0"),
+        wire.encode_parts(struct.pack("!I", 1)),
+        wire.encode_parts(b"\xff" * 4),
+    ):
         assert ask_mock(program, run_dir, [reply]) == ["launch-check"]
-    recipes = [wire.parts(b"", b"", b"", code) for code in (b"", bytes(7), bytes(8 * 4097))]
-    for reply in (*malformed, *recipes, wire.parts(b"", bytes(99), b"", bytes(8))[:-1]):
-        assert len(ask_mock(program, run_dir, [wire.parts(bytes(4)), reply])) == 2
+    recipes = [wire.encode_parts(b"", b"", b"", code) for code in (b"", bytes(7), bytes(8 * 4097))]
+    for reply in (*malformed, *recipes, wire.encode_parts(b"", bytes(99), b"", bytes(8))[:-1]):
+        assert len(ask_mock(program, run_dir, [wire.encode_parts(bytes(4)), reply])) == 2

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.control import wire
-from appswitch.control.client import Connection
+from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
@@ -85,7 +85,7 @@ def control(switch: Switch, message: dict[str, object]) -> object:
         sock.settimeout(DEADLINE)
         sock.connect(str(switch.run_dir / "control.sock"))
         try:
-            return Connection(sock, RunDir(str(switch.run_dir))).request(ControlRequest(**message))
+            return ControlConnection(sock, RunDir(str(switch.run_dir))).request(ControlRequest(**message))
         except SwitchError as error:
             return str(error)
 

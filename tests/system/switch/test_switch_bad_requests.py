@@ -54,14 +54,14 @@ FRAMES = st.one_of(
 def test_any_bytes_in_any_pieces_make_a_message_or_none(frame: bytes, size: int) -> None:
     left, right = socket.socketpair()
     with left, right:
-        incoming = wire.Incoming()
+        incoming = wire.MessageReader()
         try:
             for at in range(0, len(frame), size):
                 left.send(frame[at : at + size])
                 incoming.receive(right)
                 whole = incoming.take()
                 assert whole is None or isinstance(whole[0], dict)
-        except wire.Malformed:
+        except wire.MalformedMessage:
             pass
 
 
@@ -179,7 +179,7 @@ def test_whatever_is_asked_it_lives_on(switch: Switch) -> None:
                         continue
                     wire.send(sock, message, [files[kind] for kind in kinds])
                     replies.append(wire.receive(sock))
-            except (ConnectionError, wire.Malformed):
+            except (ConnectionError, wire.MalformedMessage):
                 pass
 
     ask()

@@ -16,25 +16,25 @@ UID = os.geteuid()
 
 
 def test_root_has_its_own() -> None:
-    assert paths.own({"XDG_RUNTIME_DIR": "/run/user/0"}, 0).path == "/run/appswitch"
+    assert paths.user_run_dir({"XDG_RUNTIME_DIR": "/run/user/0"}, 0).path == "/run/appswitch"
 
 
 def test_a_session_directory_is_taken_if_it_is_ours(tmp_path: Path) -> None:
     user = UID or 64123
     os.chown(tmp_path, user, -1)
-    assert paths.own({"XDG_RUNTIME_DIR": str(tmp_path)}, user).path == f"{tmp_path}/appswitch"
+    assert paths.user_run_dir({"XDG_RUNTIME_DIR": str(tmp_path)}, user).path == f"{tmp_path}/appswitch"
 
 
 @pytest.mark.parametrize("session", ["", "relative", "/does/not/exist", "/usr"])
 def test_else_a_private_one_below_tmp(session: str) -> None:
-    assert paths.own({"XDG_RUNTIME_DIR": session}, 64123).path == "/tmp/appswitch-64123"
+    assert paths.user_run_dir({"XDG_RUNTIME_DIR": session}, 64123).path == "/tmp/appswitch-64123"
 
 
 def test_the_option_goes_before_the_environment() -> None:
     environ = {"APPSWITCH_RUN_DIR": "/b"}
-    assert paths.named("/a", environ) == RunDir("/a")
-    assert paths.named(None, environ) == RunDir("/b")
-    assert paths.named(None, {}) is None
+    assert paths.explicit_run_dir("/a", environ) == RunDir("/a")
+    assert paths.explicit_run_dir(None, environ) == RunDir("/b")
+    assert paths.explicit_run_dir(None, {}) is None
 
 
 def test_a_path_too_long_for_a_socket_is_refused(tmp_path: Path) -> None:
@@ -98,7 +98,7 @@ def test_a_new_switch_clears_what_a_dead_one_left_and_keeps_its_log(tmp_path: Pa
     run_dir = RunDir(str(tmp_path / "run"))
     lock = daemon.lock_run_dir(run_dir, UID)
     assert lock is not None
-    paths.furnish(run_dir)
+    paths.create_subdirectories(run_dir)
     Path(run_dir.log).write_text("last words")
     Path(run_dir.control).touch()
     Path(run_dir.path, "notes").touch()
@@ -210,7 +210,7 @@ def test_a_file_that_a_query_makes_meanwhile_goes_too(tmp_path: Path, monkeypatc
     run_dir = RunDir(str(tmp_path / "run"))
     lock = daemon.lock_run_dir(run_dir, UID)
     assert lock is not None
-    paths.furnish(run_dir)
+    paths.create_subdirectories(run_dir)
 
     def too_late(path: str, **_: object) -> None:
         monkeypatch.undo()

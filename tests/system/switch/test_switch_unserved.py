@@ -41,7 +41,7 @@ def test_a_table_that_a_crash_has_damaged_is_in_nobodys_way(tmp_path: Path) -> N
     for damage in (lambda data: data[:5000], lambda data: os.urandom(len(data))):
         lock = daemon.lock_run_dir(run_dir, os.geteuid())
         assert lock is not None
-        paths.furnish(run_dir)
+        paths.create_subdirectories(run_dir)
         store.make(run_dir.table)
         file = Path(run_dir.table, "data.mdb")
         file.write_bytes(damage(file.read_bytes()))

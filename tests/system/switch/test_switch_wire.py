@@ -26,7 +26,7 @@ def test_a_message_arrives_with_its_descriptors(pair: tuple[socket.socket, socke
     read, write = os.pipe()
     wire.send(left, {"op": "x", "text": "é\udcff"}, [write])
     os.close(write)
-    incoming = wire.Incoming()
+    incoming = wire.MessageReader()
     incoming.receive(right)
     whole = incoming.take()
     assert whole is not None
@@ -44,7 +44,7 @@ def test_pieces_make_the_message(size: int) -> None:
     left, right = socket.socketpair()
     with left, right:
         data = wire.encode({"op": "status", "n": [1, 2, 3]})
-        incoming = wire.Incoming()
+        incoming = wire.MessageReader()
         found = []
         for at in range(0, len(data), size):
             left.send(data[at : at + size])
@@ -56,7 +56,7 @@ def test_pieces_make_the_message(size: int) -> None:
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"1", b"{", b"\xff\xfe", b'{"a":' + b"[" * 100_000, b"null", b'"text"'])
 def test_what_is_no_object_is_malformed(body: bytes) -> None:
-    with pytest.raises(wire.Malformed):
+    with pytest.raises(wire.MalformedMessage):
         wire.decode(body)
 
 
@@ -65,26 +65,26 @@ def test_any_bytes_are_taken_or_malformed(data: bytes) -> None:
     left, right = socket.socketpair()
     with left, right:
         left.send(data or b"\0")
-        incoming = wire.Incoming()
+        incoming = wire.MessageReader()
         incoming.receive(right)
         try:
             incoming.take()
-        except wire.Malformed:
+        except wire.MalformedMessage:
             pass
 
 
 def test_a_length_beyond_the_limit_is_malformed_at_once(pair: tuple[socket.socket, socket.socket]) -> None:
     left, right = pair
     left.send(struct.pack("!I", wire.REQUEST_LIMIT + 1))
-    incoming = wire.Incoming()
+    incoming = wire.MessageReader()
     incoming.receive(right)
-    with pytest.raises(wire.Malformed):
+    with pytest.raises(wire.MalformedMessage):
         incoming.take()
 
 
 def test_descriptors_beyond_the_limit_are_refused_and_closed(pair: tuple[socket.socket, socket.socket]) -> None:
     left, right = pair
-    incoming = wire.Incoming()
+    incoming = wire.MessageReader()
     gc.collect()  # or what earlier tests have left is closed meanwhile
     before = len(os.listdir("/proc/self/fd"))
     null = os.open("/dev/null", os.O_RDONLY)
@@ -92,7 +92,7 @@ def test_descriptors_beyond_the_limit_are_refused_and_closed(pair: tuple[socket.
     socket.send_fds(left, [b"\0"], [null])
     os.close(null)
     incoming.receive(right)
-    with pytest.raises(wire.Malformed):
+    with pytest.raises(wire.MalformedMessage):
         incoming.receive(right)
     incoming.close()
     assert len(os.listdir("/proc/self/fd")) == before
@@ -101,7 +101,7 @@ def test_descriptors_beyond_the_limit_are_refused_and_closed(pair: tuple[socket.
 def test_the_end_is_told(pair: tuple[socket.socket, socket.socket]) -> None:
     left, right = pair
     left.close()
-    with pytest.raises(wire.Closed):
+    with pytest.raises(wire.PeerClosed):
         wire.receive(right)
 
 
@@ -126,9 +126,9 @@ def test_a_request_whose_answer_came_and_went_already_is_sent(
 def test_a_result_that_is_json_already_goes_and_comes_as_it_is(pair: tuple[socket.socket, socket.socket]) -> None:
     left, right = pair
     text = '[\n  {"name": "é"}\n]'
-    wire.send_all(left, wire.granted(text))
+    wire.send_all(left, wire.encode_result(text))
     body = wire.receive_body(right)
     assert wire.decode(body) == {"ok": True, "result": [{"name": "é"}]}
-    assert wire.result(body) == text
+    assert wire.result_text(body) == text
     wire.send_all(left, wire.encode({"ok": False, "error": "no"}))
-    assert wire.result(wire.receive_body(right)) is None
+    assert wire.result_text(wire.receive_body(right)) is None

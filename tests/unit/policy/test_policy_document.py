@@ -9,7 +9,7 @@ from textwrap import dedent
 
 import pytest
 
-from appswitch.cli.policy.command import _text
+from appswitch.cli.policy.command import _read_policy
 from appswitch.cli.settings import file
 from appswitch.control.errors import SwitchError
 from appswitch.model.policy.document import review
@@ -36,12 +36,12 @@ def test_the_example_of_the_docs_passes_its_tests():
 )
 def test_as_editors_save_it(tmp_path, encoding, change):
     (tmp_path / "p").write_bytes(EXAMPLE.replace(*change).encode(encoding))
-    assert read(_text(str(tmp_path / "p"))).rules == read(EXAMPLE).rules
+    assert read(_read_policy(str(tmp_path / "p"))).rules == read(EXAMPLE).rules
 
 
 def test_a_file_without_end_is_refused():
     with pytest.raises(SwitchError, match="too large"):
-        _text("/dev/zero")
+        _read_policy("/dev/zero")
 
 
 @pytest.mark.parametrize(

@@ -32,7 +32,7 @@ class CommandConnection:
         on_close: Callable[[CommandConnection], None],
     ) -> None:
         self._loop, self._sock, self._on_request, self._on_close = loop, sock, on_request, on_close
-        self._incoming, self._backlog = wire.Incoming(MAX_MESSAGE), bytearray()
+        self._incoming, self._backlog = wire.MessageReader(MAX_MESSAGE), bytearray()
         self._status: wire.Message | None = None
         self._sent_status: wire.Message | None = None
         self._dropped = 0
@@ -75,13 +75,13 @@ class CommandConnection:
                 self._incoming.receive(self._sock)
         except BlockingIOError:
             pass
-        except (OSError, wire.Malformed):
+        except (OSError, wire.MalformedMessage):
             self._close()
             return
         try:
             while received := self._incoming.take():
                 self._on_request(self, received[0])
-        except wire.Malformed:
+        except wire.MalformedMessage:
             self._close()
 
     def _write(self) -> None:

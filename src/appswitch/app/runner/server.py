@@ -106,7 +106,7 @@ class _Server:
     def _on_accept(self, fd: int, _address: object) -> None:
         with suppress(OSError):
             sock = socket.socket(fileno=fd)
-            if wire.credentials(sock)[1] in (0, os.geteuid()):
+            if wire.peer_credentials(sock)[1] in (0, os.geteuid()):
                 self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
             else:
                 sock.close()

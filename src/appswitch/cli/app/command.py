@@ -1,4 +1,4 @@
-"""`appswitch app`: run an application that one file describes."""
+"""`appswitch app`: declares the command, checks which options suit the subcommand, and dispatches to it."""
 
 from __future__ import annotations
 
@@ -7,54 +7,56 @@ from typing import NamedTuple
 
 from appswitch.cli.app import start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
-from appswitch.cli.main import complain
+from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.control.errors import SwitchError
 
 
-class _Action(NamedTuple):
-    """`options`: besides --file, --as and those that choose the switch. `failure`: the exit code of our own errors."""
+class _Subcommand(NamedTuple):
+    """A subcommand. It accepts `options`, --file, --as and the options that select the switch."""
 
     run: Callable[[Values, list[str]], int]
     options: tuple[str, ...]
-    takes_words: bool = True
-    failure: int = 1
+    takes_args: bool = True
+    failure_code: int = 1
 
 
-_ACTIONS = {
-    "up": _Action(start.up, ("--detach", "--only", "--timeout")),
-    "down": _Action(stop.down, ("--timeout",)),
-    "restart": _Action(start.restart, ("--timeout",)),
-    "logs": _Action(view.show_logs, ("--follow", "--tail")),
-    "ps": _Action(view.ps, ("--all", "--output"), takes_words=False),
-    "run": _Action(start.run, ("--timeout",), failure=125),
-    "exec": _Action(units.become_part, ("--instance", "--marker"), failure=125),
-    "check": _Action(view.check, ("--output",), takes_words=False),
-    "export": _Action(units.export, ("--only", "--to", "--user")),
+_SUBCOMMANDS = {
+    "up": _Subcommand(start.up, ("--detach", "--only", "--timeout")),
+    "down": _Subcommand(stop.down, ("--timeout",)),
+    "restart": _Subcommand(start.restart, ("--timeout",)),
+    "logs": _Subcommand(view.show_logs, ("--follow", "--tail")),
+    "ps": _Subcommand(view.ps, ("--all", "--output"), takes_args=False),
+    "run": _Subcommand(start.run, ("--timeout",), failure_code=125),
+    "exec": _Subcommand(units.exec_part, ("--instance", "--marker"), failure_code=125),
+    "check": _Subcommand(view.check, ("--output",), takes_args=False),
+    "export": _Subcommand(units.export, ("--only", "--to", "--user")),
 }
 _SYNONYMS = {"start": "up", "stop": "down", "status": "ps", "ls": "ps", "config": "check"}
 
 
 def main(values: Values) -> int:
-    name, *words = values.words or [""]
-    if name not in _ACTIONS:
-        hint = f" (did you mean {_SYNONYMS[name]}?)" if name in _SYNONYMS else suggestion(name, _ACTIONS)
+    name, *args = values.args or [""]
+    if name not in _SUBCOMMANDS:
+        hint = f" (did you mean {_SYNONYMS[name]}?)" if name in _SYNONYMS else suggestion(name, _SUBCOMMANDS)
         raise UsageError(
-            f"{f'unknown subcommand {name[:80]!r}{hint}' if name else 'missing subcommand'}: use {', '.join(_ACTIONS)}"
+            f"{f'unknown subcommand {name[:80]!r}{hint}' if name else 'missing subcommand'}: use {', '.join(_SUBCOMMANDS)}"
         )
-    action = _ACTIONS[name]
-    for option in sorted({option for other in _ACTIONS.values() for option in other.options} - {*action.options}):
+    subcommand = _SUBCOMMANDS[name]
+    for option in sorted(
+        {option for other in _SUBCOMMANDS.values() for option in other.options} - {*subcommand.options}
+    ):
         if values.flag(option):
-            users = ", ".join(other for other in _ACTIONS if option in _ACTIONS[other].options)
+            accepted_by = ", ".join(other for other in _SUBCOMMANDS if option in _SUBCOMMANDS[other].options)
             hint = {"--follow": "; --file names the file"}.get(option, "")
             hint = "; write -- before the command" if name in ("run", "exec") else hint
-            raise UsageError(f"{option} applies only to {users}{hint}")
-    if words and not action.takes_words:
-        raise UsageError(f"unexpected argument {words[0]!r}")
+            raise UsageError(f"{option} applies only to {accepted_by}{hint}")
+    if args and not subcommand.takes_args:
+        raise UsageError(f"unexpected argument {args[0]!r}")
     try:
-        return action.run(values, words)
+        return subcommand.run(values, args)
     except SwitchError as error:
-        return complain(str(error), action.failure)
+        return print_stderr(str(error), subcommand.failure_code)
     except OutputClosed:
         return 1
 
@@ -108,7 +110,7 @@ Exit code 1: a part has failed or is not ready in time. `run` and `exec` exit as
 
 JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links}]; check: [{app, part, name, kind, instances,
 needs, links, folder, command}].""",
-    words=True,
+    takes_args=True,
     mixed=True,
-    starts_command=lambda words: (words[0], len(words)) in (("run", 2), ("exec", 3)),
+    starts_command=lambda args: (args[0], len(args)) in (("run", 2), ("exec", 3)),
 )

@@ -1,4 +1,8 @@
-"""Which application file, which copy of it and which switch an `appswitch app` command means."""
+"""Finds the application file, the copy and the switch that an `appswitch app` command refers to.
+
+A copy is one named, running instance of an application file. Its `StateDir` holds a record of its last known state. Its
+runner is the background process that supervises its parts, the file's entries.
+"""
 
 from __future__ import annotations
 
@@ -20,57 +24,61 @@ from appswitch.model.identity import Refusal, check_name
 
 
 def environment() -> dict[str, str]:
+    """Return the environment that this command inherited, as strings."""
     return {os.fsdecode(name): os.fsdecode(value) for name, value in confine.inherited_environment().items()}
 
 
 def load(values: Values) -> Plan:
-    """The copy that --as names, or the folder's own. Raises SwitchError."""
+    """Load the plan of the copy that --as names, or else of this folder's default copy. Raises SwitchError."""
     return loader.load(_required_file(values), _chosen_name(values), environment())
 
 
 def load_running(values: Values) -> Plan:
-    """Like `load`, but a copy of this file that runs under another name counts as the folder's own."""
+    """Like `load`, but without --as prefer a running copy of this file, even if it has another name."""
     plan = load(values)
     live = [record.name for copy, record in known_copies(values) if record.file == plan.file and is_live(copy, record)]
     if values.flag("--as") or not live or plan.name in live:
         return plan
-    return loader.load(Path(plan.file), _only(live), environment())
+    return loader.load(Path(plan.file), _single_name(live), environment())
 
 
 def find(values: Values) -> tuple[StateDir, CopyRecord]:
-    """For commands that start nothing. They work even if the file is broken or gone."""
-    file, name, known = _file(values), _chosen_name(values), known_copies(values)
+    """Find the selected copy for a command that starts nothing. This works even if the file is invalid or deleted."""
+    file, name, known = _find_file(values), _chosen_name(values), known_copies(values)
     if name is not None:
-        found = [(copy, record) for copy, record in known if record.name == name]
-        for copy, record in found:
+        matches = [(copy, record) for copy, record in known if record.name == name]
+        for copy, record in matches:
             if file is not None and record.file != str(file) and os.path.lexists(record.file):
                 raise SwitchError(f"{copy.name} is a copy of {record.file}: run this command there, or give --file")
     else:
-        place = file or _start(values)
-        found = [(copy, record) for copy, record in known if place in (Path(record.file), Path(record.file).parent)]
-    live = [(copy, record) for copy, record in found if is_live(copy, record)]
-    if len(live or found) == 1:
-        return (live or found)[0]
+        location = file or _search_start(values)
+        matches = [
+            (copy, record) for copy, record in known if location in (Path(record.file), Path(record.file).parent)
+        ]
+    live = [(copy, record) for copy, record in matches if is_live(copy, record)]
+    if len(live or matches) == 1:
+        return (live or matches)[0]
     if name is not None and file is None:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
     plan = load(values)
-    for copy, record in live or found:
+    for copy, record in live or matches:
         if record.name == plan.name:
             return copy, record
     if live:
-        _only([record.name for _, record in live])
+        _single_name([record.name for _, record in live])
     return StateDir(run_dirs(values)[0], plan.name, os.environ), CopyRecord(plan.name, plan.file, ended=True)
 
 
-def current(copy: StateDir, saved: CopyRecord) -> CopyRecord:
+def current_record(copy: StateDir, saved: CopyRecord) -> CopyRecord:
+    """Return the up-to-date record of a copy, from its runner if it has one, and print any warning."""
     record, warning = session.current_status(copy, saved)
     if warning:
         warn(warning)
     return record
 
 
-def not_running(values: Values, record: CopyRecord) -> str:
-    """Others are named, because this folder may have been moved or renamed while its copy ran."""
+def not_running_message(values: Values, record: CopyRecord) -> str:
+    """Return the "not running" message. It lists other copies, because this folder may have been moved or renamed."""
     others = [other.name for copy, other in known_copies(values) if other.name != record.name and is_live(copy, other)]
     return f"{record.name} is not running" + (
         f"; `appswitch app ps --all` lists {', '.join(others[:5])}" if others else ""
@@ -78,7 +86,7 @@ def not_running(values: Values, record: CopyRecord) -> str:
 
 
 def is_live(copy: StateDir, record: CopyRecord) -> bool:
-    """Whether it runs, or its runner was killed and may have left parts."""
+    """Return whether the copy is running, or its runner was killed and may have left parts behind."""
     return copy.has_runner() or (not record.ended and record.is_of_this_boot)
 
 
@@ -87,19 +95,19 @@ def known_copies(values: Values) -> list[tuple[StateDir, CopyRecord]]:
 
 
 def run_dirs(values: Values) -> list[RunDir]:
-    """Of the switches that a copy may run under, or have run under; first the one that is used now."""
+    """Return the run directories of all switches that may hold copies, starting with the one in use now."""
     option, uid = values.one("--run-dir"), os.geteuid()
-    if named := paths.named(option, os.environ):
+    if named := paths.explicit_run_dir(option, os.environ):
         return [named]
-    own, roots = paths.own(os.environ, uid), RunDir(paths.ROOTS)
-    if (found := client.find(None, os.environ, uid)) is None:
-        return list(dict.fromkeys([own, roots]))
-    with found:
-        return list(dict.fromkeys([found.run_dir, own, roots]))
+    own, system_dir = paths.user_run_dir(os.environ, uid), RunDir(paths.SYSTEM_RUN_DIR)
+    if (connection := client.find(None, os.environ, uid)) is None:
+        return list(dict.fromkeys([own, system_dir]))
+    with connection:
+        return list(dict.fromkeys([connection.run_dir, own, system_dir]))
 
 
 def ensure_switch(values: Values, plan: Plan) -> RunDir:
-    """The switch for a copy that is to start: the one that it runs under already, if any. Raises SwitchError."""
+    """Return the run directory for a copy, and start a switch if needed. A running copy keeps its switch."""
     try:
         confine.check_nested()
     except confine.LaunchError:
@@ -113,7 +121,8 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
         return switch.run_dir
 
 
-def _only(names: list[str]) -> str:
+def _single_name(names: list[str]) -> str:
+    """Return the only name in the list. Raises SwitchError if there are several."""
     if len(names) > 1:
         raise SwitchError(f"several copies of this folder are running ({', '.join(names)}): choose one with --as NAME")
     return names[0]
@@ -126,23 +135,24 @@ def _chosen_name(values: Values) -> str | None:
         raise UsageError(f"--as: {refusal}") from None
 
 
-def _start(values: Values) -> Path:
+def _search_start(values: Values) -> Path:
+    """Return the real path where the search for the application file starts."""
     try:
         return Path(os.path.realpath(values.one("--file") or "."))
     except OSError:
         raise SwitchError("the current folder was removed: change to another") from None
 
 
-def _file(values: Values) -> Path | None:
-    given, start = values.one("--file"), _start(values)
-    found = naming.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
-    return None if found is None else loader.canonical(found)
+def _find_file(values: Values) -> Path | None:
+    given, start = values.one("--file"), _search_start(values)
+    path = naming.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
+    return None if path is None else loader.canonical(path)
 
 
 def _required_file(values: Values) -> Path:
-    if (found := _file(values)) is not None:
-        return found
-    if os.path.isdir(start := _start(values)):
+    if (path := _find_file(values)) is not None:
+        return path
+    if os.path.isdir(start := _search_start(values)):
         raise SwitchError(
             f"{start} has no app.toml or Procfile: write one (see `appswitch app --help`), or give --file"
         )

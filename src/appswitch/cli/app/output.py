@@ -1,4 +1,4 @@
-"""How `appswitch app` shows the parts' output: each line after its part's name, in that part's colour."""
+"""Prints the output of an application's parts for `appswitch app`. Each line starts with its part's name, in colour."""
 
 from __future__ import annotations
 
@@ -16,31 +16,35 @@ _COLORS = (36, 33, 32, 35, 34, 96, 93, 92, 95, 94)
 
 
 class OutputClosed(Exception):
-    """Nobody reads the output any more."""
+    """Standard output can no longer be written, usually because its reader has exited."""
 
 
 class Printer:
-    """`names`: of the instances, to align and colour them. Writes to the descriptor `fd`."""
+    """Writes log lines to the descriptor `fd`. The instances' `names` determine the alignment and the colours."""
 
     def __init__(self, names: Iterable[str], fd: int) -> None:
         self._fd, self._colors = fd, {name: index for index, name in enumerate(names)}
         self._width = max(map(len, self._colors), default=0)
-        is_capable = os.isatty(fd) and os.environ.get("TERM") != "dumb"
-        self._has_color = not os.environ.get("NO_COLOR") and (is_capable or os.environ.get("FORCE_COLOR", "0") != "0")
+        is_color_terminal = os.isatty(fd) and os.environ.get("TERM") != "dumb"
+        self._has_color = not os.environ.get("NO_COLOR") and (
+            is_color_terminal or os.environ.get("FORCE_COLOR", "0") != "0"
+        )
         self._encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
 
     def lines(self, lines: Iterable[LogLine]) -> None:
-        """Raises OutputClosed if standard output is."""
+        """Print log lines. Raises OutputClosed if standard output is closed."""
         self.write("".join(map(self._format, lines)))
 
-    def failures(self, rows: Iterable[InstanceStatus]) -> None:
-        """Show each failed instance with its last lines."""
+    def print_failures(self, rows: Iterable[InstanceStatus]) -> None:
+        """Print each failed instance with its last log lines."""
         for row in rows:
             if row.has_failed:
-                what = "failed" if row.state == status.FAILED else f"has failed {row.failures} times, and is restarted"
+                outcome = (
+                    "failed" if row.state == status.FAILED else f"has failed {row.failures} times, and is restarted"
+                )
                 detail = f" ({logs.clean(row.detail)})" if row.state in (status.FAILED, status.RESTARTING) else ""
-                end = "Its last lines:" if row.last_lines else "It wrote nothing."
-                self.write(f"appswitch: {row.name} {what}{detail}. {end}\n")
+                heading = "Its last lines:" if row.last_lines else "It wrote nothing."
+                self.write(f"appswitch: {row.name} {outcome}{detail}. {heading}\n")
                 self.lines(LogLine(0, row.name, text) for text in row.last_lines)
 
     def write(self, text: str) -> None:

@@ -1,4 +1,7 @@
-"""`appswitch app up`, `restart` and `run`: the commands that start parts."""
+"""`appswitch app up`, `restart` and `run`: the subcommands that start parts, the entries of an application file.
+
+They send a `StartRequest` to the runner, the background process that supervises the application's parts.
+"""
 
 from __future__ import annotations
 
@@ -17,141 +20,156 @@ from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
-from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, Handlers, Start, runner_died
-from appswitch.cli.main import complain, tell, warn
+from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, SignalHandlers, StartRequest, runner_died_error
+from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 
 
-def up(values: Values, words: list[str]) -> int:
+def up(values: Values, args: list[str]) -> int:
+    """Start the named parts and their dependencies, or all parts."""
     distributed = values.flag("--only")
-    if distributed and not words:
+    if distributed and not args:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load(values)
-    keys = plan.select(words, with_needs=not distributed)
-    start = Start(app_copy.ensure_switch(values, plan), plan, keys, distributed=distributed)
-    return _in_background(start, timeout) if values.flag("--detach") else _in_foreground(start, is_all=not words)
+    keys = plan.select(args, with_needs=not distributed)
+    request = StartRequest(app_copy.ensure_switch(values, plan), plan, keys, distributed=distributed)
+    return _start_detached(request, timeout) if values.flag("--detach") else _start_attached(request, is_all=not args)
 
 
-def restart(values: Values, words: list[str]) -> int:
+def restart(values: Values, args: list[str]) -> int:
+    """Reload the application file, and restart the named parts, or else those that were started on this host."""
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
-    chosen, run_dir = plan.select(words), app_copy.ensure_switch(values, plan)
+    selected, run_dir = plan.select(args), app_copy.ensure_switch(values, plan)
     copy, record = StateDir(run_dir, plan.name, os.environ), CopyRecord(plan.name, plan.file)
     if (saved := copy.read()) and saved.digest == plan.digest:
-        record = app_copy.current(copy, saved)
+        record = app_copy.current_record(copy, saved)
     started = {row.key for row in record.parts}
     running = {row.key for row in record.parts if row.state != status.STOPPED}
-    if not words:
-        chosen = [key for key in chosen if key in (started if record.ended else running or started)] or chosen
+    if not args:
+        selected = [key for key in selected if key in (started if record.ended else running or started)] or selected
     if record.distributed:
-        seen = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
-        moved = {key for key in set(chosen) - running if readiness.other_hosts(plan.parts[key], seen)}
-        if foreign := [key for key in chosen if key not in started or key in moved]:
-            if words or foreign == chosen:
+        observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
+        moved = {key for key in set(selected) - running if readiness.other_hosts(plan.parts[key], observed)}
+        if foreign := [key for key in selected if key not in started or key in moved]:
+            if args or foreign == selected:
                 raise SwitchError(
                     f"{foreign[0]} does not run on this host: restart it where it runs, or add it here with "
                     f"`appswitch app up -d --only {foreign[0]}`"
                 )
-            chosen = [key for key in chosen if key not in foreign]
-    keys = plan.select(chosen, with_needs=not record.distributed) if chosen else []
-    start = Start(run_dir, plan, keys, distributed=record.distributed, restart=chosen)
-    return _in_background(start, timeout, keep_always=False)
+            selected = [key for key in selected if key not in foreign]
+    keys = plan.select(selected, with_needs=not record.distributed) if selected else []
+    request = StartRequest(run_dir, plan, keys, distributed=record.distributed, restart=selected)
+    return _start_detached(request, timeout, keep_always=False)
 
 
 def run(values: Values, command: list[str]) -> int:
+    """Run a command inside the application. If the application is down, start it for the command's duration."""
     if not command:
         raise UsageError("missing command: appswitch app run -- CMD [ARG]...")
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     run_dir = app_copy.ensure_switch(values, plan)
     argv = run_command(run_dir, plan.options, command)
     env = app_copy.environment() | plan.env | {APP_VARIABLE: plan.name}
-    start = Start(run_dir, plan, plan.select([]), distributed=False, for_command=True)
-    if not start.state.has_runner() and any(
+    request = StartRequest(run_dir, plan, plan.select([]), distributed=False, for_command=True)
+    if not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
         for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)
     ):
-        become(argv, env)  # systemd runs it
-    with closing(start.open(lambda _, lines: start.errors.lines(lines))) as session:
-        if interrupt := start.wait_until_settled(timeout):
-            start.release()
-            return 128 + interrupt
-        if start.report_problems(timeout) and not start.has_joined:
-            start.release()
-            return complain(f"{plan.name} did not start, so the command was not run", 125)
-        start.is_quiet = True
-        code = _run_to_end(argv, env) if not session.is_kept else None
-        start.release()
+        become(argv, env)  # systemd already runs the application
+    with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
+        if signum := request.wait_until_settled(timeout):
+            request.release()
+            return 128 + signum
+        if request.report_problems(timeout) and not request.has_joined:
+            request.release()
+            return print_stderr(f"{plan.name} did not start, so the command was not run", 125)
+        request.is_quiet = True
+        code = _run_and_wait(argv, env) if not session.is_kept else None
+        request.release()
     if code is None:
         become(argv, env)
     return code
 
 
-def _in_background(start: Start, timeout: float, *, keep_always: bool = True) -> int:
-    with closing(start.open(lambda _, lines: start.errors.lines(lines))) as session:
-        if interrupt := start.wait_until_settled(timeout):
-            start.release()
-            return 128 + interrupt
-        if keep_always or not start.has_joined:
+def _start_detached(request: StartRequest, timeout: float, *, keep_always: bool = True) -> int:
+    """Start the parts, wait until they are ready, print their URLs, and leave them running.
+
+    Without `keep_always`, an application that another command runs in the foreground still stops with that command.
+    """
+    with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
+        if signum := request.wait_until_settled(timeout):
+            request.release()
+            return 128 + signum
+        if keep_always or not request.has_joined:
             session.send("keep")
         session.send("watch")
         session.wait(lambda: not session.is_ending)
-        has_problems = start.report_problems(timeout)
+        has_problems = request.report_problems(timeout)
         for link in dict.fromkeys(link for row in session.rows if row.state == status.READY for link in row.urls):
-            tell(link)
+            print_status(link)
         if has_problems and not session.is_closed:
-            return complain(f"{start.plan.name} stays up: see `appswitch app ps`, `logs` and `down`", 1)
+            return print_stderr(f"{request.plan.name} stays up: see `appswitch app ps`, `logs` and `down`", 1)
     return int(has_problems)
 
 
-def _in_foreground(start: Start, *, is_all: bool) -> int:
-    printer, plan = Printer(start.names, 1), start.plan
-    links = (url(plan.parts[key].host, port) for key in start.keys for port in plan.parts[key].opens)
-    unshown = "".join(f"{link}\n" for link in dict.fromkeys(links))
-    interrupted: list[float] = []
-    keys = None if is_all else start.keys
+def _start_attached(request: StartRequest, *, is_all: bool) -> int:
+    """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them."""
+    printer, plan = Printer(request.names, 1), request.plan
+    links = (url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
+    pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
+    interrupt_times: list[float] = []
+    keys = None if is_all else request.keys
 
-    def show(_: str, lines: list[LogLine]) -> None:
-        nonlocal unshown
-        printer.write(unshown)
+    def on_lines(_: str, lines: list[LogLine]) -> None:
+        nonlocal pending_links
+        printer.write(pending_links)
         printer.lines(lines)
-        unshown = ""
+        pending_links = ""
 
-    def interrupt(*_: object) -> None:
-        interrupted.append(time.monotonic())
-        timeout = 0 if interrupted[-1] - interrupted[0] > REPEAT_DELAY else STOP_TIMEOUT
+    def on_interrupt(*_: object) -> None:
+        interrupt_times.append(time.monotonic())
+        timeout = 0 if interrupt_times[-1] - interrupt_times[0] > REPEAT_DELAY else STOP_TIMEOUT
         session.send("down", keys=keys, timeout=timeout)
         session.send("release")
-        if len(interrupted) == 1 and os.isatty(2):
-            start.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
+        if len(interrupt_times) == 1 and os.isatty(2):
+            request.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
 
-    def is_over() -> bool:
-        """Other parts keep running."""
-        return bool(interrupted) and not session.is_ending and all(row.state != status.STOPPING for row in session.rows)
+    def has_stopped() -> bool:
+        """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
+        return (
+            bool(interrupt_times)
+            and not session.is_ending
+            and all(row.state != status.STOPPING for row in session.rows)
+        )
 
-    with closing(start.open(show, follow=keys)) as session, Handlers(interrupt, INTERRUPTS):
-        show("", [])
-        session.wait(is_over)
+    with closing(request.open(on_lines, follow=keys)) as session, SignalHandlers(on_interrupt, INTERRUPTS):
+        on_lines("", [])
+        session.wait(has_stopped)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:
-        stop.stop_without_runner(start.state, None, STOP_TIMEOUT)
-        raise runner_died(start.state)
-    start.errors.failures(session.rows)
+        stop.stop_without_runner(request.state, None, STOP_TIMEOUT)
+        raise runner_died_error(request.state)
+    request.errors.print_failures(session.rows)
     failed = any(row.has_failed or row.state == status.BLOCKED for row in session.rows)
     return max(int(failed), stop.report_survivors(session.survivors))
 
 
-def _run_to_end(argv: list[str], env: dict[str, str]) -> int:
-    """As a shell would: the terminal's signals reach the command by themselves, and others are passed on."""
+def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
+    """Run a command and return its exit code, as a shell does.
 
-    def unless_ignored(*numbers: int) -> list[int]:
-        return [number for number in numbers if signal.getsignal(number) != signal.SIG_IGN]
+    The terminal sends SIGINT and SIGQUIT to the command directly. SIGTERM and SIGHUP are forwarded.
+    """
 
-    with Handlers(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
+    def unless_ignored(*signums: int) -> list[int]:
+        return [signum for signum in signums if signal.getsignal(signum) != signal.SIG_IGN]
+
+    with SignalHandlers(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         child = subprocess.Popen(argv, env=env, close_fds=False)
-        with Handlers(lambda number, _: child.send_signal(number), unless_ignored(signal.SIGTERM, signal.SIGHUP)):
+        with SignalHandlers(lambda signum, _: child.send_signal(signum), unless_ignored(signal.SIGTERM, signal.SIGHUP)):
             code = child.wait()
     return code if code >= 0 else 128 - code

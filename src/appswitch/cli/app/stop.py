@@ -1,4 +1,8 @@
-"""`appswitch app down`."""
+"""`appswitch app down`: stops the parts of an application, which are the entries of its file.
+
+Normally the application's runner, the process that supervises them, does that. If it has died, this module stops the
+leftover processes itself.
+"""
 
 from __future__ import annotations
 
@@ -13,26 +17,26 @@ from appswitch.app.session import Session, connect_or_lock
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app.output import Printer
-from appswitch.cli.main import complain, warn
+from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Values
 from appswitch.control.errors import SwitchError
 
 _MAX_TIMEOUT = 86400.0
 
 
-def down(values: Values, words: list[str]) -> int:
+def down(values: Values, args: list[str]) -> int:
     timeout = values.seconds("--timeout", STOP_TIMEOUT, _MAX_TIMEOUT)
     copy, record = app_copy.find(values)
-    record = app_copy.current(copy, record)
-    keys = select(values, record, words) if words else None
+    record = app_copy.current_record(copy, record)
+    keys = select_parts(values, record, args) if args else None
     is_ours = (stored := copy.read()) is None or stored.digest == record.digest
     if not (is_ours and app_copy.is_live(copy, record)):
-        complain(app_copy.not_running(values, record), 0)
+        print_stderr(app_copy.not_running_message(values, record), 0)
     if is_ours:
         survivors = _ask_runner(copy, record, keys, timeout)
         if survivors is None:
             survivors = stop_without_runner(copy, keys, timeout, record)
-    else:  # another folder has the name now
+    else:  # another folder's application has taken over the name
         survivors = stop_leftovers(copy, record, keys, timeout)
     with suppress(SwitchError):
         for program in readiness.observe(copy.run_dir, record.digest).own_programs(record.digest):
@@ -41,16 +45,16 @@ def down(values: Values, words: list[str]) -> int:
     return report_survivors(survivors)
 
 
-def select(values: Values, record: CopyRecord, words: Sequence[str]) -> list[str]:
-    """The keys that the words mean, among the parts that were started and those that the file has now."""
+def select_parts(values: Values, record: CopyRecord, args: Sequence[str]) -> list[str]:
+    """Return the keys of the parts that `args` name, among those that were started and those now in the file."""
     labels = {row.key: row.label for row in record.parts}
     with suppress(SwitchError):
         labels = {key: part.label for key, part in app_copy.load_running(values).parts.items()} | labels
-    return plan.select(labels, words)
+    return plan.select(labels, args)
 
 
 def _ask_runner(copy: StateDir, record: CopyRecord, keys: list[str] | None, timeout: float) -> list[int] | None:
-    """The processes that could not be ended; None if there is no runner, or it died meanwhile."""
+    """Ask the runner to stop the parts. Return the PIDs that survived, or None if the runner is absent or dies."""
     if (sock := copy.connect()) is None:
         return None
     printer = Printer((row.name for row in record.parts), 2)
@@ -63,9 +67,9 @@ def _ask_runner(copy: StateDir, record: CopyRecord, keys: list[str] | None, time
 def stop_without_runner(
     copy: StateDir, keys: Collection[str] | None, timeout: float, fallback: CopyRecord | None = None
 ) -> list[int]:
-    """Returns the processes that could not be ended."""
+    """Stop the parts under the runner's lock, and update the saved record. Return the PIDs that survived."""
     lock = connect_or_lock(copy)
-    if not isinstance(lock, int):  # a new runner has dealt with them
+    if not isinstance(lock, int):  # a new runner is up, and has cleaned up already
         lock.close()
         return []
     with open(lock, "rb"):
@@ -85,16 +89,17 @@ def stop_without_runner(
 
 
 def stop_leftovers(copy: StateDir, record: CopyRecord, keys: Collection[str] | None, timeout: float) -> list[int]:
+    """Stop the processes that a runner has left behind, printing each part. Return the PIDs that survived."""
     printer = Printer((row.name for row in record.parts), 2)
 
-    def report(name: str) -> None:
+    def on_stopped(name: str) -> None:
         printer.lines([LogLine(time.time(), name, "stopped", is_note=True)])
 
-    return leftovers.stop(copy.run_dir, record, keys, timeout, report)
+    return leftovers.stop(copy.run_dir, record, keys, timeout, on_stopped)
 
 
 def report_survivors(pids: Sequence[int]) -> int:
-    """Returns the exit code."""
+    """Print an error for any processes that could not be stopped, and return the exit code."""
     if not pids:
         return 0
-    return complain(f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or another user's", 1)
+    return print_stderr(f"cannot end the processes {', '.join(map(str, pids))}: they are stuck, or another user's", 1)

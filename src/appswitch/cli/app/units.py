@@ -1,4 +1,8 @@
-"""`appswitch app export systemd` and `app exec`: running parts without the runner."""
+"""`appswitch app export systemd` and `app exec`: run an application's parts under systemd, without its own runner.
+
+`export` writes a unit for each part (an entry of the application file). Each unit calls `app exec`, which waits for the
+part's dependencies and then executes it.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from appswitch.app.runner import rules
 from appswitch.app.state import StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.autostart import own_command
-from appswitch.cli.main import complain, tell
+from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
@@ -28,48 +32,51 @@ from appswitch.linux import storage
 from appswitch.text.number import whole
 
 _MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
-#: The packages' group, which may use root's switch.
+#: The group, created by the packages, whose members may use root's switch.
 _GROUP = "appswitch"
-#: A unit that an export wrote would hide one of the same name below these.
+#: An exported unit must not shadow a unit of the same name below these folders.
 _VENDOR_FOLDERS = ("/usr/local/lib/systemd", "/usr/lib/systemd", "/lib/systemd")
 
 
-def export(values: Values, words: list[str]) -> int:
-    if words[:1] != ["systemd"]:
+def export(values: Values, args: list[str]) -> int:
+    """Write the application's systemd units, and remove those of an earlier export that are no longer needed."""
+    if args[:1] != ["systemd"]:
         raise UsageError("the only format is systemd: appswitch app export systemd [--only PART...]")
-    if values.flag("--only") and not words[1:]:
+    if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
     plan, site = app_copy.load(values), _site(values)
-    units = systemd.units(plan, plan.select(words[1:], with_needs=not values.flag("--only")), site)
+    units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), site)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     folder = Path(values.one("--to") or ("/etc/systemd/system" if site.is_system else f"{config}/systemd/user"))
-    if long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
-        raise SwitchError(f"the unit name {long} is too long: shorten the names of the application and its parts")
+    if too_long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
+        raise SwitchError(f"the unit name {too_long} is too long: shorten the names of the application and its parts")
     try:
-        ours = _earlier_export(plan, folder)
-        places = [folder, *(Path(vendor, "system" if site.is_system else "user") for vendor in _VENDOR_FOLDERS)]
-        for path in (place / name for name in units for place in places):
+        previous = _earlier_export(plan, folder)
+        unit_dirs = [folder, *(Path(vendor, "system" if site.is_system else "user") for vendor in _VENDOR_FOLDERS)]
+        for path in (unit_dir / name for name in units for unit_dir in unit_dirs):
             if os.path.lexists(path) and _exported_from(path, plan.name) is None:
                 raise SwitchError(f"{path} exists, and is not this application's: choose another name with --as")
         storage.write_all(
             [storage.File(str(folder / name), text.encode(), 0o644) for name, text in units.items()], 0o755
         )
-        for name in ours - units.keys():
+        for name in previous - units.keys():
             (folder / name).unlink()
     except OSError as error:
         raise SwitchError(f"cannot write to {folder} ({error.strerror}): choose another folder with --to") from None
     for name in units:
-        tell(str(folder / name))
-    for name in sorted(ours - units.keys()):
-        complain(f"removed {folder / name}", 0)
+        print_status(str(folder / name))
+    for name in sorted(previous - units.keys()):
+        print_stderr(f"removed {folder / name}", 0)
     # The stop comes first, while systemd still knows the units that were removed.
-    steps = [*([f"stop {plan.name}.target"] if ours else []), "daemon-reload", f"enable --now {plan.name}.target"]
+    steps = [*([f"stop {plan.name}.target"] if previous else []), "daemon-reload", f"enable --now {plan.name}.target"]
     systemctl = "systemctl" if site.is_system else "systemctl --user"
-    return complain(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`", 0)
+    return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`", 0)
 
 
 def _earlier_export(plan: Plan, folder: Path) -> set[str]:
-    """The names of its units. Raises SwitchError if they belong to another application file that still exists."""
+    """Return the unit names of an earlier export. Raises SwitchError if they are from another file that still
+    exists.
+    """
     files = {path.name: file for path in folder.glob(f"{plan.name}[-.]*") if (file := _exported_from(path, plan.name))}
     for name, file in sorted(files.items()):
         if file != plan.file and os.path.lexists(file):
@@ -80,16 +87,17 @@ def _earlier_export(plan: Plan, folder: Path) -> set[str]:
 
 
 def _site(values: Values) -> systemd.UnitSettings:
+    """Describe where the units will run: as system or user units, under which switch, and as which user."""
     user, uid = values.one("--user"), os.geteuid()
     if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
         raise UsageError(f"--user takes a user's name or number, not {user[:80]!r}")
     is_system, run_dir = uid == 0 or user is not None, app_copy.run_dirs(values)[0]
-    is_named = paths.named(values.one("--run-dir"), os.environ) is not None
-    if is_system and (run_dir.path == paths.ROOTS or not is_named):
+    is_named = paths.explicit_run_dir(values.one("--run-dir"), os.environ) is not None
+    if is_system and (run_dir.path == paths.SYSTEM_RUN_DIR or not is_named):
         switch, has_unit = ["--switch", "system"], True
-    elif run_dir == paths.own(os.environ, uid):
+    elif run_dir == paths.user_run_dir(os.environ, uid):
         switch, has_unit = ["--switch", "own"], not is_system
-    else:  # also root's switch in a user's units, for `--switch system` would fail until that is up
+    else:  # includes root's switch in user units, where `--switch system` would fail until that switch is up
         switch, has_unit = ["--run-dir", run_dir.path], False
     python, flag, *rest = own_command()
     command = [os.path.abspath(rest[0])] if len(rest) == 1 and os.access(rest[0], os.X_OK) else [python, flag, *rest]
@@ -101,19 +109,23 @@ def _site(values: Values) -> systemd.UnitSettings:
 
 
 def _exported_from(path: Path, name: str) -> str | None:
+    """Return the application file that the unit at `path` was exported from, or None if it is not one of `name`."""
     with suppress(OSError), open(path, errors="replace") as file:
         return systemd.exported_from(file.read(_MAX_HEADER), name)
     return None
 
 
-def become_part(values: Values, words: list[str]) -> int:
-    """Wait for what a part needs, and become it."""
-    if not words:
+def exec_part(values: Values, args: list[str]) -> int:
+    """Wait for a part's dependencies, then replace this process with the part.
+
+    With --marker, wait for the part itself, then run an idle program whose presence announces that the part is ready.
+    """
+    if not args:
         raise UsageError("missing part: appswitch app exec PART [-- CMD [ARG]...]")
     plan = app_copy.load_running(values)
-    keys = plan.select(words[:1])
+    keys = plan.select(args[:1])
     if len(keys) != 1:
-        raise UsageError(f"{words[0]} is not a single program: name one of {', '.join(plan.select([]))}")
+        raise UsageError(f"{args[0]} is not a single program: name one of {', '.join(plan.select([]))}")
     part, number = plan.parts[keys[0]], whole(values.one("--instance") or "1", 1, 10**6)
     if number is None:
         raise UsageError("--instance takes a number from 1")
@@ -123,24 +135,24 @@ def become_part(values: Values, words: list[str]) -> int:
         if part.marker is None:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
         if part.kind != ONCE:
-            _wait(run_dir, plan, lambda seen: [] if readiness.is_ready_here(part, seen) else [part])
+            _wait_for_parts(run_dir, plan, lambda observed: [] if readiness.is_ready_here(part, observed) else [part])
         argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])
     else:
-        _wait(run_dir, plan, lambda seen: _unmet(run_dir, plan, part, seen))
-        opened = [f"--open={part.env['PORT']}"] if part.opens_any else []
-        argv = run_command(run_dir, [*part.arguments(), *opened], words[1:] or part.command)
+        _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
+        open_options = [f"--open={part.env['PORT']}"] if part.opens_any else []
+        argv = run_command(run_dir, [*part.arguments(), *open_options], args[1:] or part.command)
     os.chdir(part.folder)
     become(argv, env)
 
 
 def _wait_for_system_switch(values: Values) -> None:
-    """A user's unit can neither start root's switch nor be ordered after it."""
-    run_dir, uid = paths.named(values.one("--run-dir"), os.environ), os.geteuid()
-    if uid == 0 or run_dir != RunDir(paths.ROOTS) or os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
+    """In a user unit, wait for root's switch, because such a unit can neither start it nor be ordered after it."""
+    run_dir, uid = paths.explicit_run_dir(values.one("--run-dir"), os.environ), os.geteuid()
+    if uid == 0 or run_dir != RunDir(paths.SYSTEM_RUN_DIR) or os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
         return
 
     def pending() -> str:
-        if (connection := client.connect(RunDir(paths.ROOTS), uid=uid)) is None:
+        if (connection := client.connect(RunDir(paths.SYSTEM_RUN_DIR), uid=uid)) is None:
             return "the system's switch"
         with connection:
             return ""
@@ -148,39 +160,42 @@ def _wait_for_system_switch(values: Values) -> None:
     _poll(pending)
 
 
-def _unmet(run_dir: RunDir, plan: Plan, part: Part, seen: Observation) -> list[Part]:
+def _unmet_needs(run_dir: RunDir, plan: Plan, part: Part, observed: Observation) -> list[Part]:
+    """Return the dependencies of `part` that are not ready yet."""
     copy = StateDir(run_dir, plan.name, os.environ)
     record = copy.read()
     rows = record.parts if record and record.digest == plan.digest and copy.has_runner() else ()
     return [
         need
         for need in (plan.parts[key] for key in part.needs)
-        if not readiness.is_ready_anywhere(need, seen)
+        if not readiness.is_ready_anywhere(need, observed)
         and not rules.is_satisfied(need, [row for row in rows if row.key == need.key])
     ]
 
 
-def _wait(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]]) -> None:
+def _wait_for_parts(run_dir: RunDir, plan: Plan, unmet: Callable[[Observation], list[Part]]) -> None:
+    """Poll the switch until `unmet` returns no parts. Raises SwitchError on a name conflict."""
+
     def pending() -> str:
         try:
-            seen = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
-        except client.Ended:
+            observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
+        except client.Disconnected:
             return "the switch"
-        if problem := readiness.name_conflict(plan, seen):
+        if problem := readiness.name_conflict(plan, observed):
             raise SwitchError(problem)
-        parts = unmet(seen)
+        parts = unmet(observed)
         return ", ".join(
-            f"{one.host if one.kind == EXTERNAL else one.key} {readiness.ready_condition(one)}" for one in parts
+            f"{part.host if part.kind == EXTERNAL else part.key} {readiness.ready_condition(part)}" for part in parts
         )
 
     _poll(pending)
 
 
 def _poll(pending: Callable[[], str]) -> None:
-    """Return when nothing is pending. Until then, report each change."""
-    began, reported = time.monotonic(), ""
+    """Poll until `pending` returns "". Otherwise it describes what is awaited, which is printed when it changes."""
+    started_at, reported = time.monotonic(), ""
     while text := pending():
         if text != reported:
             reported = text
-            complain(f"waiting for {text}", 0)
-        time.sleep(rules.poll_interval(time.monotonic() - began))
+            print_stderr(f"waiting for {text}", 0)
+        time.sleep(rules.poll_interval(time.monotonic() - started_at))

@@ -1,4 +1,7 @@
-"""`appswitch app ps`, `logs` and `check`: the commands that change nothing."""
+"""`appswitch app ps`, `logs` and `check`: the read-only subcommands.
+
+A part is an entry of the application file, and a copy is one running application.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
-from appswitch.cli.main import complain
+from appswitch.cli.main import print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import report
 from appswitch.control.errors import SwitchError
@@ -29,6 +32,7 @@ _LINES_PER_WRITE = 500
 
 
 def ps(values: Values, _: list[str]) -> int:
+    """List the parts of the selected copy, or with --all of every running copy."""
     columns = ["part", "state", "pid", "ports", "links", "detail"]
     if values.flag("--all"):
         copies = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
@@ -37,21 +41,26 @@ def ps(values: Values, _: list[str]) -> int:
         copies = [app_copy.find(values)]
     rows = [row for copy, record in copies for row in _rows(copy, record)]
     if not rows and values.one("--output") != "json":
-        return complain(
-            "no application is running" if values.flag("--all") else app_copy.not_running(values, copies[0][1]), 0
+        return print_stderr(
+            "no application is running" if values.flag("--all") else app_copy.not_running_message(values, copies[0][1]),
+            0,
         )
     return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
 
 
 def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
-    record, seen = app_copy.current(copy, saved), None
+    """Return a row for each instance of a copy's parts, with its ports if the switch answers."""
+    record, observed = app_copy.current_record(copy, saved), None
     with suppress(SwitchError):
-        seen = readiness.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
-        if missing := {each.name for each in seen.own_programs(record.digest) if each.name} - seen.hosts.keys():
-            seen = readiness.observe(copy.run_dir, record.digest, {*seen.hosts, *missing})
+        observed = readiness.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
+        if missing := {each.name for each in observed.own_programs(record.digest) if each.name} - observed.hosts.keys():
+            observed = readiness.observe(copy.run_dir, record.digest, {*observed.hosts, *missing})
     ports = (
-        {one.pid: sorted({each.port for each in seen.listeners_of(one)}) for one in seen.own_programs(record.digest)}
-        if seen
+        {
+            program.pid: sorted({each.port for each in observed.listeners_of(program)})
+            for program in observed.own_programs(record.digest)
+        }
+        if observed
         else {}
     )
     return [
@@ -66,32 +75,33 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
             "ports": ports.get(row.pid or 0, []),
             "links": row.urls,
         }
-        for row in diagnosis.diagnose_copy(record, seen, has_runner=copy.has_runner())
+        for row in diagnosis.diagnose_copy(record, observed, has_runner=copy.has_runner())
     ]
 
 
-def show_logs(values: Values, words: list[str]) -> int:
-    tail = None if (given := values.one("--tail")) is None else whole(given, 0, 10**9)
-    if given is not None and tail is None:
-        raise UsageError(f"--tail takes a number of lines, not {given[:80]!r}")
+def show_logs(values: Values, args: list[str]) -> int:
+    """Print the stored logs of the named parts or of all. With --follow, continue with new lines from the runner."""
+    tail = None if (tail_option := values.one("--tail")) is None else whole(tail_option, 0, 10**9)
+    if tail_option is not None and tail is None:
+        raise UsageError(f"--tail takes a number of lines, not {tail_option[:80]!r}")
     copy, record = app_copy.find(values)
-    record = app_copy.current(copy, record)
-    keys = stop.select(values, record, words)
+    record = app_copy.current_record(copy, record)
+    keys = stop.select_parts(values, record, args)
     printer = Printer((row.name for row in record.parts if row.key in keys), 1)
     sock = copy.connect() if values.flag("--follow") and record.parts else None
     if not record.parts:
-        return complain(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
+        return print_stderr(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
     if sock is None:
         _print_stored(printer, logs.read(copy.logs, keys, tail))
         return 0
     backlog: list[logs.LogLine] = []
 
-    def show(key: str, lines: list[logs.LogLine]) -> None:
-        if not words or key in ("", *keys):
+    def on_lines(key: str, lines: list[logs.LogLine]) -> None:
+        if not args or key in ("", *keys):
             backlog.extend(lines)
 
-    with closing(Session(copy, sock, show)) as session:
-        session.send("watch", follow=keys if words else None)
+    with closing(Session(copy, sock, on_lines)) as session:
+        session.send("watch", follow=keys if args else None)
         session.wait(lambda: True)
         since = time.time()
         _print_stored(printer, logs.read(copy.logs, keys, tail, until=since))
@@ -108,6 +118,7 @@ def _print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
 
 
 def check(values: Values, _: list[str]) -> int:
+    """Validate the application file, and list its parts."""
     plan = app_copy.load(values)
     rows = [
         {

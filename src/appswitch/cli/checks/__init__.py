@@ -1,4 +1,8 @@
-"""The checks of `appswitch doctor`: those of the `host`, and those of the `network`. None leaves anything behind."""
+"""The checks of `appswitch doctor`. Each is a function that takes `HostFacts` and yields `Finding`s.
+
+`host`, `network`, `generators`, `containers` and `policy` inspect the system, and `end_to_end` runs a test program. No
+check leaves anything behind. A check function's name appears in the output of `doctor`, so it must not change.
+"""
 
 from __future__ import annotations
 
@@ -12,13 +16,15 @@ Row = dict[str, Any]
 
 
 class Finding(NamedTuple):
+    """One result of a check. `mend` says how to fix it. The field names are JSON keys of `doctor`."""
+
     state: str
     text: str
     mend: str | None = None
 
 
-class Facts(NamedTuple):
-    """What the checks start from. `settings`: None when they are wrong. The last three are empty without a switch."""
+class HostFacts(NamedTuple):
+    """The input of every check. `settings` is None if they are invalid. The last three are empty if no switch is up."""
 
     uid: int
     run_dir: RunDir
@@ -28,7 +34,7 @@ class Facts(NamedTuple):
     services: list[Row]
 
 
-def of_sentence(state: str, sentence: object) -> Finding:
-    """Our errors end in what to do, after a colon."""
-    text, _, mend = str(sentence).rpartition(": ")
-    return Finding(state, text, mend) if text else Finding(state, mend)
+def of_sentence(state: str, message: object) -> Finding:
+    """Make a finding from an error message of the form "problem: fix", which is split at its last colon."""
+    text, _, fix = str(message).rpartition(": ")
+    return Finding(state, text, fix) if text else Finding(state, fix)

@@ -1,4 +1,4 @@
-"""Checks the container runtimes that the engines' settings name."""
+"""The `appswitch doctor` check of AppSwitch's runtime in each container engine whose settings name it."""
 
 from __future__ import annotations
 
@@ -6,22 +6,23 @@ import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts
 from appswitch.container import install
 from appswitch.container.engine_settings import ENGINES, installed
 
 
-def containers(facts: Facts) -> Iterator[Finding]:
+def containers(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the runtime's files exist, and that container names are scoped by project or namespace."""
     for name, engine in ENGINES.items():
         try:
             runtime = installed(engine, Path(engine.file).read_bytes())
-        except (OSError, ValueError):  # no such engine, or settings that only root may read
+        except (OSError, ValueError):  # the engine is not installed, or only root may read its settings
             continue
         if runtime is None:
             continue
         folder = Path(runtime).parent
-        where = "" if str(folder) == install.FOLDER else f" --dir {shlex.quote(str(folder))}"
-        command = f"sudo appswitch container install {name}{where}"
+        dir_option = "" if str(folder) == install.FOLDER else f" --dir {shlex.quote(str(folder))}"
+        command = f"sudo appswitch container install {name}{dir_option}"
         if not install.is_installed(folder):
             yield Finding(PROBLEM, f"{engine.file} names a runtime in {folder}, which is missing", f"`{command}`")
         elif install.has_scoped_names(folder):

@@ -1,4 +1,4 @@
-"""Checks of this host: the kernel, permissions, the switch, the disk."""
+"""The `appswitch doctor` checks of this host. Each function's name is the name of its check in the output."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from pathlib import Path
 
 from appswitch import __version__
 from appswitch.cli import autostart, which_switch
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, of_sentence
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, of_sentence
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
 from appswitch.linux import features, probe
@@ -16,17 +16,20 @@ from appswitch.switch import daemon, membership
 from appswitch.trap import core
 
 _MIB = 1 << 20
-_ROOM = 32 * _MIB
+_MIN_FREE_BYTES = 32 * _MIB
 
 
-def kernel(facts: Facts) -> Iterator[Finding]:
+def kernel(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the kernel has the features that AppSwitch uses."""
     missing = probe.missing()
-    for name, without in missing.items():
+    for name, consequence in missing.items():
         feature = features.FEATURES[name]
         if feature.needed or name == features.USER_NAMESPACES:
-            yield of_sentence(PROBLEM if feature.needed or facts.uid else NOTE, without)
+            yield of_sentence(PROBLEM if feature.needed or facts.uid else NOTE, consequence)
         else:
-            yield Finding(NOTE, f"no {name}: {without}", feature.fix or f"use a kernel that has it: {feature.since}")
+            yield Finding(
+                NOTE, f"no {name}: {consequence}", feature.fix or f"use a kernel that has it: {feature.since}"
+            )
     if not missing:
         yield Finding(OK, f"Linux {os.uname().release} has every feature that AppSwitch uses")
     if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
@@ -34,7 +37,8 @@ def kernel(facts: Facts) -> Iterator[Finding]:
         yield Finding(NOTE, text, "mount it writable; for Docker, add --security-opt systempaths=unconfined")
 
 
-def permissions(facts: Facts) -> Iterator[Finding]:
+def permissions(facts: HostFacts) -> Iterator[Finding]:
+    """Check that this user can use the run directory and root's switch, and that the directory survives a logout."""
     folder = Path(facts.run_dir.path)
     if not folder.exists() and not os.access(folder.parent, os.W_OK | os.X_OK):
         yield Finding(PROBLEM, f"you cannot create {folder}", "choose another directory with --run-dir")
@@ -42,13 +46,14 @@ def permissions(facts: Facts) -> Iterator[Finding]:
         yield Finding(PROBLEM, f"{folder} belongs to another user", "choose another directory with --run-dir")
     else:
         yield Finding(OK, f"you may use {folder}")
-    if other := which_switch.access_denial(facts.uid):
-        yield of_sentence(NOTE, other)
-    if logout := autostart.logout_warning(facts.run_dir.path):
-        yield of_sentence(NOTE, logout)
+    if denial := which_switch.access_denial(facts.uid):
+        yield of_sentence(NOTE, denial)
+    if warning := autostart.logout_warning(facts.run_dir.path):
+        yield of_sentence(NOTE, warning)
 
 
-def switch(facts: Facts) -> Iterator[Finding]:
+def switch(facts: HostFacts) -> Iterator[Finding]:
+    """Check the running switch's version and health, or that a switch could start."""
     status = facts.status
     if reason := core.unavailable_reason():
         yield of_sentence(NOTE, f"connecting is slower without the compiled core; {reason}")
@@ -59,7 +64,7 @@ def switch(facts: Facts) -> Iterator[Finding]:
             membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
         except SwitchError as error:
             yield of_sentence(PROBLEM, error)
-    elif (lacking := set(capabilities.CURRENT) - capabilities.of(status)) or status["version"] != __version__:
+    elif (lacking := set(capabilities.CURRENT) - capabilities.from_status(status)) or status["version"] != __version__:
         text = f"{capabilities.release(status)} is up, {__version__} is installed"
         text += f"; missing capabilities: {', '.join(sorted(lacking))}" if lacking else ""
         yield Finding(NOTE, text, "`appswitch up --upgrade`")
@@ -71,16 +76,17 @@ def switch(facts: Facts) -> Iterator[Finding]:
         yield Finding(PROBLEM, f"process {row['pid']} has outlived its switch and has no network", "restart it")
 
 
-def disk(facts: Facts) -> Iterator[Finding]:
-    places = map(Path, (facts.run_dir.path, membership.file_path(facts.run_dir, os.environ, facts.uid)))
-    folders = [next(filter(os.path.isdir, (place, *place.parents))) for place in places]
+def disk(facts: HostFacts) -> Iterator[Finding]:
+    """Check the free space and inodes for the run directory and the saved cluster membership."""
+    used_paths = map(Path, (facts.run_dir.path, membership.file_path(facts.run_dir, os.environ, facts.uid)))
+    folders = [next(filter(os.path.isdir, (path, *path.parents))) for path in used_paths]
     for folder in {folder.stat().st_dev: folder for folder in folders}.values():
-        found = os.statvfs(folder)
-        free = found.f_bavail * found.f_frsize
+        stats = os.statvfs(folder)
+        free = stats.f_bavail * stats.f_frsize
         text = f"{folder} has {free // _MIB:,} MiB free"
-        if found.f_files and not found.f_favail:
+        if stats.f_files and not stats.f_favail:
             yield Finding(PROBLEM, f"{folder} has no free inodes", "remove files there")
-        elif found.f_blocks and free < _ROOM:
-            yield Finding(PROBLEM, text, f"free {_ROOM // _MIB} MiB there, for the table and the log")
+        elif stats.f_blocks and free < _MIN_FREE_BYTES:
+            yield Finding(PROBLEM, text, f"free {_MIN_FREE_BYTES // _MIB} MiB there, for the table and the log")
         else:
             yield Finding(OK, text)

@@ -1,4 +1,4 @@
-"""Checks of the network: the resolver, the range of virtual addresses, this host's ports, the way to other members."""
+"""The `appswitch doctor` checks of the network. Each public function's name is the name of its check in the output."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Facts, Finding, Row, of_sentence
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, Row, of_sentence
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
 from appswitch.model.tunnel import DEVICES
@@ -21,14 +21,15 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
 from appswitch.switch.settings.spec import GOSSIP_PORT, ClusterSpec, SwitchSpec
 
-#: Seconds for an answer, and how many members are tried, all at once.
-PATIENCE, MEMBERS = 3, 64
+#: The timeout of a probe in seconds, and the maximum number of cluster members that are probed, in parallel.
+PROBE_TIMEOUT, MAX_PROBED_MEMBERS = 3, 64
 _NSSWITCH = Path("/etc/nsswitch.conf")
-#: A query for the name servers of the root (RFC 1035, 4.1). Any answer will do.
+#: A DNS query for the root's name servers (RFC 1035, 4.1). Any reply counts as success.
 _QUERY = struct.pack("!6HxHH", 1, 0x100, 1, 0, 0, 0, 2, 1)
 
 
-def resolver(facts: Facts) -> Iterator[Finding]:
+def resolver(facts: HostFacts) -> Iterator[Finding]:
+    """Check that programs resolve names by DNS, and that the upstream DNS servers answer."""
     with suppress(FileNotFoundError):
         sources = re.search(r"^\s*hosts:([^#\n]*)", _NSSWITCH.read_text(errors="replace"), re.MULTILINE)
         if sources and "dns" not in sources[1].split():
@@ -40,11 +41,11 @@ def resolver(facts: Facts) -> Iterator[Finding]:
         text = Path(resolv_conf.HOST).read_text(errors="replace")
     except OSError as error:
         yield Finding(NOTE, f"{resolv_conf.HOST} cannot be read ({error.strerror})", "add a DNS server to that file")
-    given = facts.settings.upstreams if facts.settings else ()
-    for family, address in [*map(resolv_conf.parse_server, given)] or resolv_conf.parse(text).servers:
+    configured = facts.settings.upstreams if facts.settings else ()
+    for family, address in [*map(resolv_conf.parse_server, configured)] or resolv_conf.parse(text).servers:
         try:
             with socket.socket(family, socket.SOCK_DGRAM) as sock:
-                sock.settimeout(PATIENCE)
+                sock.settimeout(PROBE_TIMEOUT)
                 sock.connect(address)
                 sock.send(_QUERY)
                 sock.recv(1)
@@ -53,42 +54,44 @@ def resolver(facts: Facts) -> Iterator[Finding]:
             yield Finding(
                 NOTE,
                 f"the DNS server {address[0]}, for outside names, does not answer ({error.strerror or error})",
-                f"correct {'the setting resolver' if given else resolv_conf.HOST}",
+                f"correct {'the setting resolver' if configured else resolv_conf.HOST}",
             )
 
 
-def addresses(facts: Facts) -> Iterator[Finding]:
+def addresses(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the range of virtual IPs does not overlap a network of this host."""
     taken = address_range.host_networks()
-    network = other = address_range.first_free(taken)
+    network = free_range = address_range.first_free(taken)
     if facts.status:
         network = IPv4Network(facts.status.get("range", DEFAULT_RANGE))
     elif facts.settings and SwitchSpec.network in facts.settings.given:
         network = facts.settings.network
-    elif remembered := _remembered(facts):
-        network = address_range.of_cluster(remembered.label)
-    if found := address_range.overlap(network, taken):
+    elif saved := _saved_membership(facts):
+        network = address_range.of_cluster(saved.label)
+    if overlap := address_range.overlap(network, taken):
         yield Finding(
             PROBLEM,
-            f"names get addresses in {network}, where {found.interface} has {found.network}",
-            f"start the switch, on all hosts of a cluster, with --range {other if other != network else 'CIDR'}",
+            f"names get addresses in {network}, where {overlap.interface} has {overlap.network}",
+            f"start the switch, on all hosts of a cluster, with --range {free_range if free_range != network else 'CIDR'}",
         )
     else:
         yield Finding(OK, f"names get addresses in {network}, which no network of this host uses")
 
 
-def _remembered(facts: Facts) -> membership.Membership | None:
+def _saved_membership(facts: HostFacts) -> membership.Membership | None:
     return membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
 
 
-def ports(facts: Facts) -> Iterator[Finding]:
+def ports(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the gateway's ports are open, and that the gossip port is free or held by the switch."""
     for name, problem in (facts.status.get("gateway") or {}).get("problems", {}).items():
         yield Finding(PROBLEM, f"the gateway cannot open {name}: {problem}", "free the port, or publish another")
     if own := next((row for row in facts.members if row["own"]), None):
         yield Finding(OK, f"the switch has port {own['port']} for the cluster")
     if own or facts.settings is None:
         return
-    cluster, remembered = facts.settings.cluster, _remembered(facts)
-    port = cluster.get(ClusterSpec.gossip_port, remembered.gossip_port if remembered else GOSSIP_PORT)
+    cluster, saved = facts.settings.cluster, _saved_membership(facts)
+    port = cluster.get(ClusterSpec.gossip_port, saved.gossip_port if saved else GOSSIP_PORT)
     for name, kind in (("TCP", socket.SOCK_STREAM), ("UDP", socket.SOCK_DGRAM)):
         try:
             with socket.socket(socket.AF_INET, kind) as sock:
@@ -96,7 +99,7 @@ def ports(facts: Facts) -> Iterator[Finding]:
                 sock.bind(("", port))
         except OSError as error:
             yield Finding(
-                PROBLEM if remembered or cluster.wants_cluster else NOTE,
+                PROBLEM if saved or cluster.wants_cluster else NOTE,
                 f"a cluster needs {name} port {port} ({error.strerror})",
                 f"stop what `ss -tulp sport = :{port}` shows, or choose another with --gossip-port",
             )
@@ -104,10 +107,11 @@ def ports(facts: Facts) -> Iterator[Finding]:
     yield Finding(OK, f"port {port} is free for a cluster")
 
 
-def tunnel(facts: Facts) -> Iterator[Finding]:
+def tunnel(facts: HostFacts) -> Iterator[Finding]:
+    """Check this host's certificate and its tunnels to the other members of a secure cluster."""
     rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left"]
     problems = facts.status.get("trust_problems", ()) if facts.status else _stored_problems(facts)
-    yield from (of_sentence(PROBLEM, sentence) for sentence in problems)
+    yield from (of_sentence(PROBLEM, problem) for problem in problems)
     for row in (row for row in rows if row["tunnel"]["state"] == "down" and not row["own"]):
         yield Finding(
             PROBLEM,
@@ -120,51 +124,57 @@ def tunnel(facts: Facts) -> Iterator[Finding]:
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")
 
 
-def _stored_problems(facts: Facts) -> Iterator[str]:
-    """What would keep a secure host's switch from starting."""
-    remembered = _remembered(facts)
-    if remembered is not None and remembered.secure:
-        from appswitch.switch.router.secure import identity  # here, because it loads X.509
+def _stored_problems(facts: HostFacts) -> Iterator[str]:
+    """Yield the problems in the saved credentials that would keep a secure host's switch from starting."""
+    saved = _saved_membership(facts)
+    if saved is not None and saved.secure:
+        from appswitch.switch.router.secure import identity  # imported late, because it loads X.509 support
 
         try:
-            known = identity.load(membership.file_path(facts.run_dir, os.environ, facts.uid), remembered)
-            if known is not None and not known.is_member:
-                yield identity.removed(known)
+            credentials = identity.load(membership.file_path(facts.run_dir, os.environ, facts.uid), saved)
+            if credentials is not None and not credentials.is_member:
+                yield identity.removed(credentials)
         except SwitchError as error:
             yield str(error)
 
 
-def firewall(facts: Facts) -> Iterator[Finding]:
+def firewall(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the other members accept TCP connections. Members that are not alive are probed first."""
     others = [row for row in facts.members if not row["own"] and row["kind"] == "switch" and row["state"] != "left"]
     if any((row.get("tunnel") or {}).get("state") == "down" for row in others):
-        return  # the other ports are inside the tunnel
-    tried = sorted(others, key=lambda row: (row["state"] == "alive", random.random()))[:MEMBERS]
-    real = {row["host"]: row["address"] for row in facts.services if row["address"] and row["protocol"] == "tcp"}
-    with ThreadPoolExecutor(MEMBERS) as pool:
-        found = sorted(filter(None, pool.map(lambda row: _obstacle(row, real.get(row["name"])), tried)))
+        return  # the other ports are reachable only through the tunnel
+    tried = sorted(others, key=lambda row: (row["state"] == "alive", random.random()))[:MAX_PROBED_MEMBERS]
+    service_addresses = {
+        row["host"]: row["address"] for row in facts.services if row["address"] and row["protocol"] == "tcp"
+    }
+    with ThreadPoolExecutor(MAX_PROBED_MEMBERS) as pool:
+        problems = sorted(
+            filter(None, pool.map(lambda row: _probe_member(row, service_addresses.get(row["name"])), tried))
+        )
     text = f"other members answer ({len(tried)} of {len(others)} tried)" if others else "there is no other member"
-    yield from found or [Finding(OK, text)]
+    yield from problems or [Finding(OK, text)]
 
 
-def _obstacle(member: Row, real: str | None) -> Finding | None:
-    """`real`: the address and port of one of the member's services."""
-    who, port = f"{member['name']} ({member['address']})", member["port"]
-    if reason := _unreached(member["address"], port):
-        mend = f"check that its switch is up, and open TCP and UDP port {port} in the firewall"
-        return Finding(PROBLEM, f"{who} does not answer at TCP port {port} ({reason})", mend)
+def _probe_member(member: Row, service_address: str | None) -> Finding | None:
+    """Probe a member's gossip port, and `service_address`, the real "ip:port" of a service. Return any problem."""
+    label, port = f"{member['name']} ({member['address']})", member["port"]
+    if reason := _connect_error(member["address"], port):
+        fix = f"check that its switch is up, and open TCP and UDP port {port} in the firewall"
+        return Finding(PROBLEM, f"{label} does not answer at TCP port {port} ({reason})", fix)
     if member["state"] != "alive":
-        mend = f"open UDP port {port} in both directions, and compare `appswitch key list`"
-        return Finding(PROBLEM, f"{who} answers by TCP, but counts as {member['state']}", mend)
-    address, _, text = (real or "").rpartition(":")
-    if real and (reason := _unreached(address.strip("[]"), port := int(text))):
-        mend = "start its switch with --port-range LO-HI, and open those ports in the firewall, for TCP and UDP"
-        return Finding(PROBLEM, f"a service on {who} does not answer at TCP port {port} ({reason})", mend)
+        fix = f"open UDP port {port} in both directions, and compare `appswitch key list`"
+        return Finding(PROBLEM, f"{label} answers by TCP, but counts as {member['state']}", fix)
+    address, _, text = (service_address or "").rpartition(":")
+    if service_address and (reason := _connect_error(address.strip("[]"), port := int(text))):
+        fix = "start its switch with --port-range LO-HI, and open those ports in the firewall, for TCP and UDP"
+        return Finding(PROBLEM, f"a service on {label} does not answer at TCP port {port} ({reason})", fix)
     return None
 
 
-def _unreached(address: str, port: int) -> str:
+def _connect_error(address: str, port: int) -> str:
+    """Try a TCP connection. Return the error's text, or "" on success."""
     try:
-        socket.create_connection((address, port), PATIENCE).close()
+        socket.create_connection((address, port), PROBE_TIMEOUT).close()
     except OSError as error:
         return error.strerror or str(error)
     return ""

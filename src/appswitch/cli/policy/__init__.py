@@ -1,3 +1,7 @@
-"""`appswitch policy` and its subcommands."""
+"""`appswitch policy`: manages the access policy, a TOML document that says which programs may connect to which.
+
+`command` has the subcommands. `report` evaluates a policy against the running programs, `observed` collects the traffic
+for `policy suggest`, and `rollout` waits until the other hosts have a new version.
+"""
 
 from appswitch.cli.policy.command import COMMAND as COMMAND

@@ -1,4 +1,7 @@
-"""`appswitch policy`: check, apply and look at the rules of who may reach whom."""
+"""The subcommands of `appswitch policy`, which suggest, check, apply, show, test and roll back the access policy.
+
+Without a policy the "group rule" decides, which is based on the programs' group tags. It counts as version 0.
+"""
 
 from __future__ import annotations
 
@@ -6,11 +9,11 @@ import os
 import pwd
 from base64 import b64encode
 
-from appswitch.cli.ask import ask, switch
-from appswitch.cli.main import complain, show, tell, warn
+from appswitch.cli.ask import ask, connect_switch
+from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
 from appswitch.cli.output import local_time, report
-from appswitch.cli.policy.report import PAIRS_MOST, Inventory, Row, pair
+from appswitch.cli.policy.report import MAX_PAIRS, Inventory, Row, format_pair
 from appswitch.cli.policy.rollout import wait_for_members, why_missing
 from appswitch.cli.settings.file import decode
 from appswitch.control import client
@@ -35,10 +38,10 @@ from appswitch.text.diagnostics import one_line
 from appswitch.text.documents import indented
 
 _USAGE = "suggest | check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
-_NONE = "There is no policy: the group rule decides."
-#: Lines of one kind that are printed.
-_LINES, _FEW_CHANGES = 50, 10
-_LENIENT = "--allow-unknown-keys"
+_NO_POLICY = "There is no policy: the group rule decides."
+#: Lists are truncated after the first number of lines. More changes than the second get an explanation.
+_MAX_LINES, _FEW_CHANGES = 50, 10
+_ALLOW_UNKNOWN = "--allow-unknown-keys"
 _DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
 
 
@@ -52,23 +55,23 @@ def main(values: Values) -> int:
         "rollback": (_rollback, 0, 1),
         "test": (_test, 2, 2),
     }
-    action, *words = values.words or [""]
+    action, *args = values.args or [""]
     if action not in actions:
         raise UsageError(f"expected a subcommand{suggestion(action, actions)}: {_USAGE}")
-    run, least, most = actions[action]
-    if not least <= len(words) <= most:
+    handler, min_args, max_args = actions[action]
+    if not min_args <= len(args) <= max_args:
         raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
     if values.flag("--cut") and action not in ("apply", "rollback"):
         raise UsageError("--cut applies only to apply and rollback")
-    if values.flag(_LENIENT) and action not in ("check", "apply", "rollback"):
-        raise UsageError(f"{_LENIENT} applies only to check and apply")
+    if values.flag(_ALLOW_UNKNOWN) and action not in ("check", "apply", "rollback"):
+        raise UsageError(f"{_ALLOW_UNKNOWN} applies only to check and apply")
     if values.flag("--since") and action != "suggest":
         raise UsageError("--since applies only to suggest")
-    return run(values, words)
+    return handler(values, args)
 
 
 def _suggest(values: Values, _: list[str]) -> int:
-    from appswitch.cli.policy.observed import observe  # it loads parts of the switch
+    from appswitch.cli.policy.observed import observe  # imported late, because it loads parts of the switch
 
     if not values.flag("--since"):
         values.put("--since", _DEFAULT_SINCE)
@@ -78,49 +81,53 @@ def _suggest(values: Values, _: list[str]) -> int:
     too_large = len(text.encode()) > MAX_POLICY_SIZE or len(compress(text)) > MAX_PACKED_SIZE
     if too_large or text.count("\n[[rule]]\n") > MAX_RULES:
         warnings.append("this policy is too large to apply: merge its rules with patterns and networks")
-    code = show(indented({"text": text, "warnings": warnings}) if _is_json(values) else text.removesuffix("\n"))
+    code = print_result(indented({"text": text, "warnings": warnings}) if _is_json(values) else text.removesuffix("\n"))
     for warning in warnings:
         warn(warning)
     return code
 
 
-def _check(values: Values, words: list[str]) -> int:
-    text = _text(words[0])
+def _check(values: Values, args: list[str]) -> int:
+    text = _read_policy(args[0])
     connection = client.find(values.one("--run-dir"), os.environ, os.geteuid())
     if connection is not None:
         connection.close()
-    found = _review(values, words[0], text, live=connection is not None)
-    return (_is_json(values) and show(indented(found))) or int(bool(found["errors"]))
+    result = _review(values, args[0], text, live=connection is not None)
+    return (_is_json(values) and print_result(indented(result))) or int(bool(result["errors"]))
 
 
-def _apply(values: Values, words: list[str]) -> int:
-    text = _text(words[0])
-    if not text.strip():  # as when the command before it in a pipe has failed
-        raise SwitchError(f'{words[0]} is empty: to go back to the group rule, apply the line default = "group"')
-    return _change(values, words[0], text, os.path.basename(words[0]))
+def _apply(values: Values, args: list[str]) -> int:
+    text = _read_policy(args[0])
+    if not text.strip():  # for example, the previous command in a pipe has failed
+        raise SwitchError(f'{args[0]} is empty: to go back to the group rule, apply the line default = "group"')
+    return _review_and_apply(values, args[0], text, os.path.basename(args[0]))
 
 
-def _rollback(values: Values, words: list[str]) -> int:
-    kept = ask(values, ManagePolicy(action="history"))
-    if not kept:
+def _rollback(values: Values, args: list[str]) -> int:
+    versions = ask(values, ManagePolicy(action="history"))
+    if not versions:
         raise SwitchError("no policy was applied yet, so there is nothing to roll back to")
-    wanted = words[0] if words else str(kept[-1]["version"] - 1)
-    text = 'default = "group"\n' if wanted == "0" else ask(values, ManagePolicy(action="show", version=wanted))["text"]
-    return _change(values, f"policy {wanted}", text, f"rollback to {wanted}", stored=True)
+    version = args[0] if args else str(versions[-1]["version"] - 1)
+    text = (
+        'default = "group"\n' if version == "0" else ask(values, ManagePolicy(action="show", version=version))["text"]
+    )
+    return _review_and_apply(values, f"policy {version}", text, f"rollback to {version}", stored=True)
 
 
-def _show(values: Values, words: list[str]) -> int:
-    found = ask(values, ManagePolicy(action="show", version=words[0] if words else None))
+def _show(values: Values, args: list[str]) -> int:
+    result = ask(values, ManagePolicy(action="show", version=args[0] if args else None))
     if _is_json(values):
-        return show(indented(found))
-    text = found["text"].removesuffix("\n") if found else f"# {_NONE}"
-    return show("".join(char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text))
+        return print_result(indented(result))
+    text = result["text"].removesuffix("\n") if result else f"# {_NO_POLICY}"
+    return print_result(
+        "".join(char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text)
+    )
 
 
 def _history(values: Values, _: list[str]) -> int:
-    found = ask(values, ManagePolicy(action="history"))
-    if not found and not _is_json(values):
-        return show(_NONE)
+    versions = ask(values, ManagePolicy(action="history"))
+    if not versions and not _is_json(values):
+        return print_result(_NO_POLICY)
     rows = [
         (
             f"{row['version']}{' (in force)' * row['current']}{' (overruled)' * row.get('overruled', 0)}",
@@ -130,22 +137,27 @@ def _history(values: Values, _: list[str]) -> int:
             row["host"],
             row["note"] + " --cut" * row["cut"],
         )
-        for row in found
+        for row in versions
     ]
-    return report(values, found, ("VERSION", "ID", "TIME", "USER", "HOST", "SOURCE"), rows)
+    return report(values, versions, ("VERSION", "ID", "TIME", "USER", "HOST", "SOURCE"), rows)
 
 
-def _test(values: Values, words: list[str]) -> int:
+def _test(values: Values, args: list[str]) -> int:
+    """Print the current policy's decision for a client and a service. Return 1 if it denies all such connections."""
     inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
-    found = inventory.test(_current(values, inventory)[1], *words)
+    results = inventory.test(_current_policy(values, inventory)[1], *args)
     rows = [
-        (pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"]) for row in found
+        (format_pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"])
+        for row in results
     ]
-    code = report(values, found, ("CONNECTION", "HOSTS", "DECISION", "RULE"), rows)
-    return code or int(all(row["decision"] == "denied" for row in found))
+    code = report(values, results, ("CONNECTION", "HOSTS", "DECISION", "RULE"), rows)
+    return code or int(all(row["decision"] == "denied" for row in results))
 
 
-def _text(path: str) -> str:
+def _read_policy(path: str) -> str:
+    """Read a policy from a file, or from standard input for `-`. Raises SwitchError if it is unreadable or too
+    large.
+    """
     try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
             data = file.read(MAX_POLICY_SIZE + 1)
@@ -168,17 +180,21 @@ def _is_user(name: str) -> bool:
 
 
 def _review(values: Values, source: str, text: str, *, live: bool, stored: bool = False) -> Row:
-    """Says what it finds, unless JSON is wanted. `live`: there is a switch to compare with."""
-    found: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
-    found |= {"owners": 0, "losses": None}
+    """Validate a policy, run its tests, print the findings, and return them as the JSON document of `check`.
+
+    `live` means that a switch is up, so the effect on running programs is included. `stored` means that the text is an
+    earlier version from the switch. `source` names the text in messages.
+    """
+    result: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
+    result |= {"owners": 0, "losses": None}
     try:
-        document = read_stored(text) if stored else read(text, allow_unknown_keys=values.flag(_LENIENT))
+        document = read_stored(text) if stored else read(text, allow_unknown_keys=values.flag(_ALLOW_UNKNOWN))
     except UnknownKeys as unknown:
-        found["errors"] = _problems(source, unknown.problems, "")
-        complain(f"correct the keys, or pass {_LENIENT} if they are meant for a newer version", 0)
-        return found
+        result["errors"] = _report_problems(source, unknown.problems, "")
+        print_stderr(f"correct the keys, or pass {_ALLOW_UNKNOWN} if they are meant for a newer version", 0)
+        return result
     except Invalid as invalid:
-        return found | {"errors": _problems(source, [invalid.problem], "")}
+        return result | {"errors": _report_problems(source, [invalid.problem], "")}
     errors = list(review.failed_tests(document))
     warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
     if live and document.owners and capabilities.OWNERS not in ask(values, GetStatus()).get("capabilities", ()):
@@ -186,59 +202,73 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         errors.append(Problem(document.owners[0].line, 1, text))
     if live and not errors:
         inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
-        found["replaces"], old = _current(values, inventory)
+        result["replaces"], old = _current_policy(values, inventory)
         if old is not None and old.default == DENY and not document.default_line:
             warnings.append(Problem(1, 1, 'it has no default, so the group rule replaces default = "deny"'))
         warnings += review.unmatched_selectors(document, inventory.programs)
         warnings += owner_review.unknown_grantees(document, inventory.hosts, _is_user)
         new = inventory.policy(document, source)
-        found["changes"], whole = inventory.changes(old, new)
-        found["losses"] = inventory.losses(new)
-        if not whole:
-            warn(f"only the first {PAIRS_MOST} pairs of a program and a service were compared")
+        result["changes"], compared_all = inventory.changes(old, new)
+        result["losses"] = inventory.losses(new)
+        if not compared_all:
+            warn(f"only the first {MAX_PAIRS} pairs of a program and a service were compared")
         if inventory.unanswered:
             warn(f"of these hosts, only programs that listen were compared: {', '.join(inventory.unanswered)}")
-    found |= {"rules": len(document.rules), "tests": len(document.tests), "owners": len(document.owners)}
-    found |= {"warnings": _problems(source, warnings, "warning: "), "errors": _problems(source, errors, "")}
+    result |= {"rules": len(document.rules), "tests": len(document.tests), "owners": len(document.owners)}
+    result |= {
+        "warnings": _report_problems(source, warnings, "warning: "),
+        "errors": _report_problems(source, errors, ""),
+    }
     if not errors:
-        owners = f"{_count(found['owners'], 'owner')}, " if found["owners"] else ""
-        _say(values, f"{source}: {_count(found['rules'], 'rule')}, {owners}{_count(found['tests'], 'test')} passed.")
-        losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in found["losses"] or ()]
-        lines = [f"{pair(row)}: {row['before']} → {row['after']}" for row in found["changes"] or ()]
-        none = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
-        for line in [*_first(losses), *_first(lines)] or [none]:
-            _say(values, line)
+        owners = f"{_plural(result['owners'], 'owner')}, " if result["owners"] else ""
+        _print_text(
+            values, f"{source}: {_plural(result['rules'], 'rule')}, {owners}{_plural(result['tests'], 'test')} passed."
+        )
+        losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in result["losses"] or ()]
+        lines = [f"{format_pair(row)}: {row['before']} → {row['after']}" for row in result["changes"] or ()]
+        no_changes = (
+            "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
+        )
+        for line in [*_truncate(losses), *_truncate(lines)] or [no_changes]:
+            _print_text(values, line)
         if len(lines) > _FEW_CHANGES:
-            _say(values, "These are possible connections of running programs; `appswitch flows` shows which were made.")
-    return found
+            _print_text(
+                values, "These are possible connections of running programs; `appswitch flows` shows which were made."
+            )
+    return result
 
 
-def _problems(source: str, problems: list[Problem], prefix: str) -> list[Row]:
-    for line in _first([f"{source}:{line}:{column}: {text}" for line, column, text in sorted(problems)]):
-        complain(prefix + line, 0)
+def _report_problems(source: str, problems: list[Problem], prefix: str) -> list[Row]:
+    """Print problems to standard error with their positions, and return them as JSON rows."""
+    for line in _truncate([f"{source}:{line}:{column}: {text}" for line, column, text in sorted(problems)]):
+        print_stderr(prefix + line, 0)
     return [problem._asdict() for problem in sorted(problems)]
 
 
-def _change(values: Values, source: str, text: str, note: str, *, stored: bool = False) -> int:
-    found = _review(values, source, text, live=True, stored=stored)
-    if found["errors"]:
-        return (_is_json(values) and show(indented(found))) or complain("nothing was applied", 1)
-    request = ManagePolicy(action="apply", after=found["replaces"], cut=values.flag("--cut"), note=note)
-    request.text, request.allow_unknown_keys = b64encode(compress(text)).decode(), values.flag(_LENIENT)
-    with switch(values) as connection:
+def _review_and_apply(values: Values, source: str, text: str, note: str, *, stored: bool = False) -> int:
+    """Review a policy, apply it if it has no errors, and wait for the other hosts. Return the exit code."""
+    outcome = _review(values, source, text, live=True, stored=stored)
+    if outcome["errors"]:
+        return (_is_json(values) and print_result(indented(outcome))) or print_stderr("nothing was applied", 1)
+    request = ManagePolicy(action="apply", after=outcome["replaces"], cut=values.flag("--cut"), note=note)
+    request.text, request.allow_unknown_keys = b64encode(compress(text)).decode(), values.flag(_ALLOW_UNKNOWN)
+    with connect_switch(values) as connection:
         result = connection.request(request)["result"]
     if values.flag("--cut") and "unjudged" not in result:
         warn("the running switch is version 0.2.0, whose --cut can miss connections: run `appswitch up --upgrade`")
-    found |= {"unjudged": []} | result
-    cut = f"; {_count(found['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
-    _say(values, f"Policy {found['version']} is in force on this host{cut}.")
-    found |= _roll_out(values, found["id"], found["unjudged"])
-    is_complete = found["synced"] and not found["missing"] and not found["unjudged"]
-    return (_is_json(values) and show(indented(found))) or (0 if is_complete else 3)
+    outcome |= {"unjudged": []} | result
+    cut = f"; {_plural(outcome['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
+    _print_text(values, f"Policy {outcome['version']} is in force on this host{cut}.")
+    outcome |= _roll_out(values, outcome["id"], outcome["unjudged"])
+    is_complete = outcome["synced"] and not outcome["missing"] and not outcome["unjudged"]
+    return (_is_json(values) and print_result(indented(outcome))) or (0 if is_complete else 3)
 
 
 def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
-    """Wait for the other hosts, and report what each has done. `unjudged` is this host's."""
+    """Wait for the other hosts, and report what each has done.
+
+    `unjudged` lists the connections on this host for which --cut could not decide whether the policy denies them.
+    """
     status = ask(values, GetStatus())
     synced, is_secure = status.get("policy", {}).get("synced", True), (status.get("cluster") or {}).get("secure")
     # A removed host has no tunnel, and does not return.
@@ -251,44 +281,50 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
         if (cut := row.get("policy_cut")) and cut["id"] == id_:
             unjudged = unjudged + [{"host": row["name"], "text": line} for line in cut["unjudged"]]
             if cut["ended"]:
-                _say(values, f"{_count(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
+                _print_text(values, f"{_plural(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
         elif values.flag("--cut") and not reason:
             warn(f"host {row['name']} does not report what --cut did there: that requires version 0.3.0 on both hosts")
     if values.flag("--cut"):
         text = "its switch is down: the connections of its programs are cut when it is up again"
         unjudged = [{"host": row["name"], "text": text} for row in members if row.get("standby")] + unjudged
-    for line in _first([f"--cut on host {row['host']}: {row['text']}" for row in unjudged]):
+    for line in _truncate([f"--cut on host {row['host']}: {row['text']}" for row in unjudged]):
         warn(line)
     if not synced:
         warn("this host has not synced with another member since it started: the cluster may have a newer policy")
     if others:
-        _say(values, f"Hosts that have it: {1 + len(others) - len(missing)} of {1 + len(others)}.")
+        _print_text(values, f"Hosts that have it: {1 + len(others) - len(missing)} of {1 + len(others)}.")
     if left := [row["name"] for row in members if row["state"] == "left"]:
-        _say(values, f"Hosts that are down or have left, and get it if they return: {', '.join(left)}.")
+        _print_text(values, f"Hosts that are down or have left, and get it if they return: {', '.join(left)}.")
     return {"missing": missing, "unjudged": unjudged, "synced": synced}
 
 
-def _current(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
-    found = ask(values, ManagePolicy(action="show", version=None))
-    if not found:
+def _current_policy(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
+    """Return the ID and the compiled form of the policy in force, or two Nones if there is none."""
+    current = ask(values, ManagePolicy(action="show", version=None))
+    if not current:
         return None, None
-    return found["id"], inventory.policy(read_stored(found["text"]), f"policy {found['version']}")
+    return current["id"], inventory.policy(read_stored(current["text"]), f"policy {current['version']}")
 
 
 def _is_json(values: Values) -> bool:
     return values.one("--output") == "json"
 
 
-def _say(values: Values, line: str) -> None:
+def _print_text(values: Values, line: str) -> None:
+    """Print a line, unless the output is JSON."""
     if not _is_json(values):
-        tell(one_line(line))
+        print_status(one_line(line))
 
 
-def _first(lines: list[str]) -> list[str]:
-    return lines if len(lines) <= _LINES else [*lines[:_LINES], f"and {len(lines) - _LINES} more: -o json lists all"]
+def _truncate(lines: list[str]) -> list[str]:
+    return (
+        lines
+        if len(lines) <= _MAX_LINES
+        else [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more: -o json lists all"]
+    )
 
 
-def _count(number: int, noun: str) -> str:
+def _plural(number: int, noun: str) -> str:
     return f"{number} {noun}{'s' * (number != 1)}"
 
 
@@ -299,7 +335,7 @@ COMMAND = Command(
     (
         Option("--since", "TIME", f"suggest: use the flows of the last 10m, 2d, … (default: {_DEFAULT_SINCE})"),
         Option("--cut", help="apply, rollback: also close the open connections that it denies"),
-        Option(_LENIENT, help="check, apply: warn of unknown keys instead of refusing them"),
+        Option(_ALLOW_UNKNOWN, help="check, apply: warn of unknown keys instead of refusing them"),
         OUTPUT,
         RUN_DIR,
     ),
@@ -338,6 +374,6 @@ apply and rollback add {version, id, cut, missing: [host],
 unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
 show: one of these with text, or null; suggest: {text, warnings: [text]};
 test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
-    words=True,
+    takes_args=True,
     mixed=True,
 )

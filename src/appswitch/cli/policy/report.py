@@ -1,4 +1,8 @@
-"""What `appswitch policy` works out from the programs that run now. It needs no help of the switch for that."""
+"""Evaluates policies against the running programs, for `appswitch policy check`, `apply` and `test`.
+
+The switch only supplies the inventory; the decisions are made here. A `Party` is a client or server as a policy sees
+it. It is `groups_only` if its host runs a version without policies.
+"""
 
 from __future__ import annotations
 
@@ -19,37 +23,39 @@ from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 Row = dict[str, Any]
-#: Pairs of a program and a service that are compared: some seconds.
-PAIRS_MOST = 200_000
-#: In no network that a rule names.
+#: The limit on the program and service pairs that are compared. This many take a few seconds.
+MAX_PAIRS = 200_000
+#: An outside peer whose address is in none of the networks that rules name.
 _ANY_OUTSIDER = outsider(b"")
-_OUTSIDE = "outside:"
+_OUTSIDE_PREFIX = "outside:"
 
 
 class Inventory:
-    """From the switch's answer."""
+    """The cluster's programs, services and hosts, from the switch's reply to the `inventory` action."""
 
-    def __init__(self, told: Row) -> None:
-        self.programs = list(map(Party.from_document, told["programs"]))
-        self.unanswered: list[str] = told["unanswered"]
-        self._numbers = {number: Party.from_document(party) for number, party in told["numbers"].items()}
-        self._services = [(Party.from_document(party), *rest) for party, *rest in told["services"]]
-        # Switches that know no owners send none of these.
-        self._network = IPv4Network(told.get("range", DEFAULT_RANGE))
+    def __init__(self, reply: Row) -> None:
+        self.programs = list(map(Party.from_document, reply["programs"]))
+        self.unanswered: list[str] = reply["unanswered"]
+        self._by_id = {number: Party.from_document(party) for number, party in reply["numbers"].items()}
+        self._services = [(Party.from_document(party), *rest) for party, *rest in reply["services"]]
+        # Switches that do not support owners send none of the following keys.
+        self._network = IPv4Network(reply.get("range", DEFAULT_RANGE))
         self._claims, self._aliases = (
-            list(map(Party.from_document, told.get(key, ()))) for key in ("claims", "aliases")
+            list(map(Party.from_document, reply.get(key, ()))) for key in ("claims", "aliases")
         )
-        self._gateways: list[str] = told.get("gateways", [])
-        #: This one, then the other members.
-        self.hosts: list[str] = told.get("hosts", [])
+        self._gateways: list[str] = reply.get("gateways", [])
+        #: This host, followed by the other members.
+        self.hosts: list[str] = reply.get("hosts", [])
 
     def policy(self, document: PolicyDocument, title: str) -> Policy:
-        """The document as it would be in force now."""
+        """Compile a document into the policy that would be in force if it were applied now."""
         policy = document.policy(title, self._network)
         return policy._replace(owners=owner_review.with_current_addresses(policy.owners, self._claims))
 
     def losses(self, policy: Policy) -> list[Row]:
-        """The programs and gateways that claim what the policy reserves for others."""
+        """Return the programs and gateways that claim a name, address, tag or role that the policy reserves for
+        others.
+        """
         parties = dict.fromkeys((*self.programs, *self._claims, *self._aliases))
         rows = [
             {"program": _label(party), "host": party.host, "reason": denial.rule}
@@ -59,16 +65,17 @@ class Inventory:
         return rows + [{"program": None, "host": host, "reason": reason} for host, reason in refusals if reason]
 
     def changes(self, old: Policy | None, new: Policy) -> tuple[list[Row], bool]:
-        """And whether all pairs were compared."""
+        """Return the connections whose verdict differs between two policies, and whether all pairs were compared."""
         questions = self._questions()
         rows = [
             _row(question)
             | {"before": before.outcome, "after": after.outcome, "rule": after.rule, "line": after.line or None}
-            for question, before, after in review.changes(old, new, islice(questions, PAIRS_MOST))
+            for question, before, after in review.changes(old, new, islice(questions, MAX_PAIRS))
         ]
         return list({tuple(row.values()): row for row in rows}.values()), next(questions, None) is None
 
     def _questions(self) -> Iterator[PolicyQuery]:
+        """Yield every possible connection: from each client to each service, and to the outside."""
         for client in (*self.programs, _ANY_OUTSIDER):
             for server, port, protocol, own_only in self._services:
                 if not (client.groups_only and server.groups_only) and (
@@ -79,44 +86,58 @@ class Inventory:
                 yield PolicyQuery(client, _ANY_OUTSIDER, 0, TCP)
 
     def test(self, policy: Policy | None, client: str, target: str) -> list[Row]:
-        """A row for each pair of programs that the words mean. UsageError, SwitchError."""
-        server, port, protocol = _target(target)
+        """Return the verdict for each pair of programs that `client` and `target` name.
+
+        Raises UsageError if the target is malformed, and SwitchError if a name is unknown.
+        """
+        server, port, protocol = _parse_target(target)
         rows = []
         servers = self._find(server)
-        listening = {party for party, *at, _ in self._services if at == [port, protocol]}
-        for one in self._find(client):
-            for other in [each for each in servers if each in listening] or servers:
-                known = any(not each.groups_only and not each.outside for each in (one, other)) or one.outside
-                verdict = decide(policy if known else None, _as_client(one), other, port, protocol)
-                found = {"decision": verdict.outcome, "rule": verdict.rule, "line": verdict.line or None}
-                rows.append(_row(PolicyQuery(one, other, port, protocol)) | {"hosts": [one.host, other.host]} | found)
+        listening = {party for party, *endpoint, _ in self._services if endpoint == [port, protocol]}
+        for source in self._find(client):
+            for destination in [each for each in servers if each in listening] or servers:
+                has_policy = (
+                    any(not each.groups_only and not each.outside for each in (source, destination)) or source.outside
+                )
+                verdict = decide(policy if has_policy else None, _as_client(source), destination, port, protocol)
+                decision = {"decision": verdict.outcome, "rule": verdict.rule, "line": verdict.line or None}
+                rows.append(
+                    _row(PolicyQuery(source, destination, port, protocol))
+                    | {"hosts": [source.host, destination.host]}
+                    | decision
+                )
         return rows
 
-    def _find(self, word: str) -> list[Party]:
-        if word in self._numbers:
-            return [self._numbers[word]]
+    def _find(self, reference: str) -> list[Party]:
+        """Return the parties that a program ID, address or name refers to. Raises SwitchError for an unknown name."""
+        if reference in self._by_id:
+            return [self._by_id[reference]]
         try:
-            address = pack(word.removeprefix(_OUTSIDE).strip("[]"))
+            address = pack(reference.removeprefix(_OUTSIDE_PREFIX).strip("[]"))
         except ValueError:
-            name = word.lower().removesuffix(".appswitch")
+            name = reference.lower().removesuffix(".appswitch")
             exact = [party for party in self.programs if name and name in (party.name, party.label)]
-            if found := exact or [party for party in self.programs if name and name in party.names]:
-                return found
+            if matches := exact or [party for party in self.programs if name and name in party.names]:
+                return matches
             hint = suggestion(
-                word, [text for party in self.programs if party.name for text in (party.name, party.label)]
+                reference, [text for party in self.programs if party.name for text in (party.name, party.label)]
             )
-            raise SwitchError(f"no program {word!r} runs now{hint}: use a [[test]] to ask about others") from None
-        known = () if word.startswith(_OUTSIDE) else dict.fromkeys([*self.programs, *self._numbers.values()])
-        return [party for party in known if party.address == address] or [outsider(address)]
+            raise SwitchError(f"no program {reference!r} runs now{hint}: use a [[test]] to ask about others") from None
+        has_policy = (
+            () if reference.startswith(_OUTSIDE_PREFIX) else dict.fromkeys([*self.programs, *self._by_id.values()])
+        )
+        return [party for party in has_policy if party.address == address] or [outsider(address)]
 
 
-def pair(row: Row) -> str:
+def format_pair(row: Row) -> str:
+    """Format a connection as `client → server:port`."""
     port = f":{row['port']}" if row["port"] else ""
     server = f"[{row['server']}]" if ":" in row["server"] else row["server"]
     return f"{row['client']} → {server}{port}{'/udp' * (row['protocol'] == 'udp')}"
 
 
-def _target(text: str) -> tuple[str, int, int]:
+def _parse_target(text: str) -> tuple[str, int, int]:
+    """Parse NAME:PORT[/udp] into the name, port and protocol. Raises UsageError if it is malformed."""
     server, _, rest = text.rpartition(":")
     digits, _, protocol = rest.partition("/")
     try:
@@ -129,7 +150,7 @@ def _target(text: str) -> tuple[str, int, int]:
 
 
 def _as_client(party: Party) -> Party:
-    """A host that knows groups only tells less of its clients than of its servers."""
+    """Return a party as it appears when it connects. A `groups_only` host sends only a client's address and tags."""
     return (
         remote_client(None, party.address, party.tags, party.address) if party.groups_only and party.address else party
     )

@@ -1,4 +1,4 @@
-"""After `policy apply`: waits until the other hosts acknowledge the new version, and explains those that do not."""
+"""Waits until the other hosts acknowledge a newly applied policy version, and explains why some have not."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ ROLLOUT_TIMEOUT, _POLL_INTERVAL = 20.0, 0.1
 
 
 def wait_for_members(values: Values, id_: str) -> list[Member]:
-    """The other hosts, once each that is reachable has acknowledged this version or reported an error."""
+    """Return the other hosts when each reachable one has acknowledged version `id_` or failed, or on a timeout."""
     deadline = time.monotonic() + ROLLOUT_TIMEOUT
     while True:
         others = [row for row in ask(values, ListMembers()) if row["kind"] == "switch" and not row["own"]]
@@ -35,7 +35,7 @@ def _error(member: Member, id_: str) -> str | None:
 
 
 def why_missing(member: Member, id_: str) -> str | None:
-    """Continues "host NAME". None if the host enforces this version and has it on disk."""
+    """Return why a host lacks the version, as text to follow "host NAME", or None if it enforces and has saved it."""
     if member["groups_only"]:
         return "runs a version that supports only groups: upgrade it"
     if error := _error(member, id_):

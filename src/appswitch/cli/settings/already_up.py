@@ -1,4 +1,4 @@
-"""`appswitch up` when a switch is running: upgrade it, apply what can change while it runs, and refuse the rest."""
+"""`appswitch up` when a switch is running: upgrades it, applies the settings that can change, and refuses the rest."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from importlib import import_module
 
 import appswitch
 from appswitch import __version__
-from appswitch.cli.main import tell, warn
+from appswitch.cli.main import print_status, warn
 from appswitch.cli.options import Values
 from appswitch.cli.settings import running
 from appswitch.cli.settings.running import RunningSwitch, SettingsDiff
@@ -28,24 +28,27 @@ _MAIN_MODULES = ("switch.daemon", "switch.router.router", "relay.relay", "trap.l
 
 
 def main(values: Values, run_dir: RunDir, config: Config) -> int:
-    done: list[str] = []
+    messages: list[str] = []
     try:
-        done.extend(_steps(values, run_dir, config))
+        messages.extend(_apply_changes(values, run_dir, config))
     except SwitchError:
-        if done:
-            tell(" ".join(done))
+        if messages:
+            print_status(" ".join(messages))
         raise
-    return tell(" ".join(done if values.flag("--upgrade") else [f"The switch in {run_dir} is already up.", *done]))
+    return print_status(
+        " ".join(messages if values.flag("--upgrade") else [f"The switch in {run_dir} is already up.", *messages])
+    )
 
 
-def _steps(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
+def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
     """Make each change and yield its description. Whatever can be checked is checked before the first change."""
     switch, keep = running.read(run_dir, config), values.flag("--keep-settings")
     if not keep:
         diff = _check(values, switch, config)
         node = {key: text for key, text in config.cluster.request().items() if key != "token"}
         if switch.cluster and node:
-            client.request(run_dir, JoinCluster(cluster=node))  # a member only compares them
+            # A switch that is already a member only checks that these match its own.
+            client.request(run_dir, JoinCluster(cluster=node))
     if values.flag("--upgrade"):
         yield _upgrade(run_dir)
         switch = running.read(run_dir, config)
@@ -70,7 +73,7 @@ def _steps(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
 
 
 def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDiff:
-    """Raises SwitchError if a setting is not in effect, and cannot be applied without a restart."""
+    """Compare the settings with the switch's. Raises SwitchError if one differs and needs a restart."""
     diff = running.compare(switch, config, values.all("--reset"))
     applicable = {"metrics"} if config.metrics and not switch.values.get("metrics") else set()
     differences = [
@@ -79,13 +82,13 @@ def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDif
         if name not in applicable
     ]
     if differences:
-        other = "; with --keep-settings it only upgrades" if values.flag("--upgrade") else ""
-        down = "run `appswitch down` (with --force, running programs wait for the next switch)"
+        upgrade_hint = "; with --keep-settings it only upgrades" if values.flag("--upgrade") else ""
+        advice = "run `appswitch down` (with --force, running programs wait for the next switch)"
         if switch.old_release:
-            down = "stop its programs, run `appswitch down`"
+            advice = "stop its programs, run `appswitch down`"
         raise SwitchError(
             f"the running switch cannot change these settings (requested {'; '.join(differences)}): "
-            f"{down}, then repeat this `appswitch up`{other}"
+            f"{advice}, then repeat this `appswitch up`{upgrade_hint}"
         )
     unknown = [name for name in diff.unknown if name not in applicable]
     if unknown and not values.flag("--upgrade"):
@@ -102,6 +105,7 @@ def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDif
 
 
 def _origin(name: str, config: Config) -> str:
+    """Return " by SOURCE" for an error message, or "" if the setting was given as a flag."""
     source = config.sources[SETTINGS[name]].description
     return "" if source.startswith("flag") else f" by {source}"
 
@@ -111,6 +115,7 @@ def _save(run_dir: RunDir, options: dict[str, SavedOption]) -> None:
 
 
 def _join(switch: RunningSwitch, config: Config) -> str:
+    """Join the configured cluster if necessary, and return a message that describes the membership."""
     token, cluster = config.cluster.token, switch.cluster
     # Old switches fail if no member answers, which a token in the settings file must not cause.
     may_skip = switch.old_release and config.is_from_file(ClusterSpec.token)
@@ -163,7 +168,7 @@ def _upgrade(run_dir: RunDir) -> str:
     with connection:
         connection.request(request)
         try:
-            connection.wait_end()
+            connection.wait_closed()
         except TimeoutError:
             raise SwitchError(f"the old version does not stop: see {run_dir.log}") from None
     version = client.request(run_dir, GetStatus())["result"]["version"]

@@ -1,4 +1,4 @@
-"""Finds and reads the settings file, in whatever encoding an editor has saved it."""
+"""Finds and reads the TOML file with the settings of `appswitch up`, in whatever encoding an editor has saved it."""
 
 from __future__ import annotations
 
@@ -29,13 +29,13 @@ class SettingsFile(NamedTuple):
     table: Mapping[str, Any] = {}
 
     def values(self, key: str, many: bool) -> list[object]:
-        """Return a key's value, or with `many` the items of its list. Integers become texts; other types stay."""
+        """Return a key's value as a list; with `many`, a TOML list gives its items. Integers become strings."""
         value = self.table[key]
         items = value if many and isinstance(value, list) else [value]
-        return [self._digits(key, item) if type(item) is int else item for item in items]
+        return [self._format_int(key, item) if type(item) is int else item for item in items]
 
-    def _digits(self, key: str, number: int) -> str:
-        """A mode is octal. TOML parses 0o660 to 432, so only the text shows whether it was written as for chmod."""
+    def _format_int(self, key: str, number: int) -> str:
+        """Format an integer. A socket mode is formatted in octal (0o660 parses to 432) unless it was written as 660."""
         is_decimal = re.search(rf"""^\s*["']?{key}["']?\s*=\s*{number}\b""", self.text, re.MULTILINE)
         return f"{number:o}" if key == SwitchSpec.socket_mode.key and not is_decimal else str(number)
 

@@ -19,7 +19,10 @@ from appswitch.switch.settings.spec import SETTINGS, SwitchSpec
 
 
 class RunningSwitch(NamedTuple):
-    """`values` are by key. `old_release` and `started` (Unix time) are set for a switch that reveals only some."""
+    """The settings of a running switch: its effective `values` by key, and the `options` that it has saved.
+
+    `old_release` and `started` (Unix time) are set only for an old switch, which reveals just some of its settings.
+    """
 
     run_dir: RunDir
     values: dict[str, list[str]]
@@ -30,7 +33,11 @@ class RunningSwitch(NamedTuple):
 
 
 class SettingsDiff(NamedTuple):
-    """`different` has the requested values, `unknown` the keys that an old switch hides, `options` what to save."""
+    """The result of `compare`.
+
+    `different` has the requested values that differ, `unknown` the keys that an old switch hides, and `options` is to
+    save.
+    """
 
     different: dict[str, list[str]]
     unknown: list[str]
@@ -52,7 +59,7 @@ def compare(switch: RunningSwitch, config: Config, reset: Collection[str]) -> Se
     merged = saved.merge(config, switch.options, reset)
     keys = {*merged.options, *merged.dropped, *(SETTINGS if saved.ALL in reset else reset)}
     if "socket-group" in keys:
-        keys.add("socket-mode")  # implied
+        keys.add("socket-mode")  # the group implies a mode
     keys -= set(merged.restored)
     wanted = {key: values for key, values in _after_restart(merged.config, switch).items() if key in keys}
     different = {key: values for key, values in wanted.items() if switch.values.get(key, values) != values}
@@ -74,11 +81,11 @@ def _after_restart(config: Config, switch: RunningSwitch) -> dict[str, list[str]
 
 
 def _infer_options(switch: RunningSwitch, config: Config) -> dict[str, SavedOption]:
-    """Take every value that is not the default, because 0.1.0 and 0.2.0 did not record their options."""
+    """Treat every value that is not the default as given, because 0.1.0 and 0.2.0 did not record their options."""
     defaults = _after_restart(Config({}, config.sources, config.file), switch)
     keys = {key for key, default in defaults.items() if switch.values[key] != default}
     cpus = len(os.sched_getaffinity(0))
-    if switch.values["workers"] == [str(1 if cpus <= 2 else min(4, cpus // 2))]:  # their default
+    if switch.values["workers"] == [str(1 if cpus <= 2 else min(4, cpus // 2))]:  # the default of those versions
         keys.discard("workers")
     if keys & {"socket-mode", "socket-group"}:
         keys |= {"socket-mode", "socket-group"}  # each changes the other's default
@@ -94,7 +101,7 @@ def _from_status(run_dir: RunDir, status: dict[str, Any]) -> RunningSwitch:
         values["range"] = [status["range"]]
     if all(process["role"] != "gateway" for process in status["processes"]):
         values |= {"egress-gateway": ["false"], "gateway": [], "gateway-allow": [], "proxy-protocol": []}
-    if "gateways" not in capabilities.of(status):
+    if "gateways" not in capabilities.from_status(status):
         values["egress"] = ["allow"]
     started = time.time() - status["uptime_s"]
     return RunningSwitch(run_dir, values, {}, status["cluster"], capabilities.release(status), started)

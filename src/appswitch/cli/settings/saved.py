@@ -19,7 +19,7 @@ _KEYS = sorted(setting.key for setting in SWITCH_SETTINGS)
 
 
 class Merged(NamedTuple):
-    """`options` are to be saved. `restored` and `dropped` name the saved ones that still apply and that do not."""
+    """The result of `merge`. `options` are to be saved. `restored` and `dropped` are keys of the old saved options."""
 
     config: Config
     options: dict[str, SavedOption]

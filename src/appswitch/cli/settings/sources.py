@@ -21,7 +21,7 @@ class InvalidSetting(UsageError, SwitchError):
 
 
 class SettingSource(NamedTuple):
-    """Where a setting's value comes from, as `config show` prints it, as errors name it, and as it is saved.
+    """The source of a setting's value: `description` for `config show`, `location` for errors, and `origin` to save.
 
     `layers` has a digest for each of flag, variable and file key that is present, in that order.
     """

@@ -34,8 +34,10 @@ def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
     for setting in SWITCH_SETTINGS:
         if setting.needs_gateway and config.texts(setting) and not config.ingress:
             raise config.error(setting, "it requires an ingress gateway: add --gateway, or remove it")
-    memory = membership.file_path(run_dir, os.environ, uid)
-    return Settings(with_host_defaults(config, uid).given, run_dir, memory, SwitchSpec.workers not in config.given)
+    membership_file = membership.file_path(run_dir, os.environ, uid)
+    return Settings(
+        with_host_defaults(config, uid).given, run_dir, membership_file, SwitchSpec.workers not in config.given
+    )
 
 
 def with_cluster(settings: Settings, config: Config) -> Settings:
@@ -63,7 +65,7 @@ def last_membership(config: Config, run_dir: RunDir, uid: int) -> membership.Mem
 
 
 def check_interfaces(config: Config) -> None:
-    """Raises SwitchError if a setting names an interface or an address that this host does not have."""
+    """Raise SwitchError if a setting names an interface or an address that this host does not have."""
     for setting in (ClusterSpec.interface, SwitchSpec.ingress):
         for wanted in config.texts(setting):
             try:

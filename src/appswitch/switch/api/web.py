@@ -112,7 +112,7 @@ class HttpServer:
         except OSError:
             time.sleep(0.05)  # the system may be out of descriptors
             return
-        peer = wire.credentials(sock)[1] if sock.family == socket.AF_UNIX else address[0]
+        peer = wire.peer_credentials(sock)[1] if sock.family == socket.AF_UNIX else address[0]
         with self._lock:
             counts = self._connection_counts[listener]
             if counts.total() < MAX_CONNECTIONS and counts[peer] < MAX_CONNECTIONS_PER_PEER:

@@ -37,7 +37,7 @@ class HostQueries:
         self._server = await asyncio.start_unix_server(self._on_query, other_hosts.socket_path(self._run_dir))
 
     async def _on_query(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with closing(writer), suppress(OSError, EOFError, wire.Malformed):
+        with closing(writer), suppress(OSError, EOFError, wire.MalformedMessage):
             message = wire.decode(await _read(reader, wire.REPLY_LIMIT))
             members, requests = {member.name: member for member in self._node.members()}, message["requests"]
             replies = await asyncio.gather(
@@ -65,7 +65,7 @@ class HostQueries:
             ):
                 to = member.address, member.port
                 return wire.decode(await self._node.queries.ask(to, question, lambda: greeting.reschedule(None)))
-        except (OSError, PeerClosed, Refused, wire.Malformed):
+        except (OSError, PeerClosed, Refused, wire.MalformedMessage):
             return _unreached("it does not answer: see `appswitch members`")
 
     async def answer(self, question: bytes) -> bytes:
@@ -85,7 +85,7 @@ class HostQueries:
                         return await self._pass_on(request | {other_hosts.ON_BEHALF: uid, "all_hosts": False})
                 case _:
                     reason = f"host {self._name} got a request that is not for it"
-        except wire.Malformed as error:
+        except wire.MalformedMessage as error:
             reason = str(error)
         except (OSError, EOFError):
             return json.dumps(_unreached("its switch is starting or stopping: try again")).encode()
@@ -114,7 +114,7 @@ def admits(control: str, uid: int) -> bool:
 async def _read(reader: asyncio.StreamReader, limit: int) -> bytes:
     length = int.from_bytes(await reader.readexactly(4))
     if length > limit:
-        raise wire.Malformed(f"its answer is longer than {limit >> 20} MiB: ask for less")
+        raise wire.MalformedMessage(f"its answer is longer than {limit >> 20} MiB: ask for less")
     return await reader.readexactly(length)
 
 

@@ -56,7 +56,7 @@ class StandbyDirectory:
             listener = on_failure.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
             listener.bind(self._address)
             listener.listen()
-            paths.furnish(self.run_dir)
+            paths.create_subdirectories(self.run_dir)
             on_failure.pop_all()
         return listener
 

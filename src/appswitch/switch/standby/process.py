@@ -144,7 +144,7 @@ class Standby(WorkerLoop):
         """Send the programs to a new switch while their calls wait. If it fails before COMMIT, keep serving them."""
         try:
             with listener.accept()[0] as sock:
-                pid, uid = wire.credentials(sock)
+                pid, uid = wire.peer_credentials(sock)
                 # A program that held its own seccomp listener could answer its own calls.
                 if uid != os.geteuid() or program_cgroup.namespace_of(pid) != procfs.network_namespace(os.getpid()):
                     log.warning("process %d cannot adopt programs: it has another user or network namespace", pid)

@@ -120,7 +120,7 @@ class Snapshot:
         Raises OSError if the transfer fails, or ValueError if this version cannot read the format.
         """
         if not (data := sock.recv(4096)):
-            raise wire.Closed("the standby process closed the connection")
+            raise wire.PeerClosed("the standby process closed the connection")
         header = json.loads(data)
         if header["format"] not in (FORMAT, *EARLIER_FORMATS):
             raise ValueError("a newer version of AppSwitch left them")

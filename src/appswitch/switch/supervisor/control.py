@@ -35,8 +35,8 @@ class Client:
 
     def __init__(self, sock: socket.socket) -> None:
         self.sock = sock
-        self.pid, self.uid = wire.credentials(sock)
-        self.incoming = wire.Incoming()
+        self.pid, self.uid = wire.peer_credentials(sock)
+        self.incoming = wire.MessageReader()
         #: The descriptors of the request that is being handled. They are closed unless its handler takes them.
         self.fds: list[int] = []
         self.entry: ProgramEntry | None = None
@@ -177,7 +177,7 @@ class Control:
             whole = client.incoming.take()
         except (BlockingIOError, InterruptedError):
             return
-        except wire.Malformed as error:
+        except wire.MalformedMessage as error:
             log.warning("a client of user %d sent a malformed request: %s", client.uid, error)
             self.refuse(client, f"the request is malformed ({error}): use `appswitch`")
             return

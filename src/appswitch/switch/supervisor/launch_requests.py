@@ -87,7 +87,7 @@ class LaunchRequests:
             raise SwitchError(_MALFORMED)
         try:
             values = command_line.parse(_OPTIONS, arguments)
-            if values is None or not values.words:
+            if values is None or not values.args:
                 raise UsageError("missing program to run")
             spec = run_arguments.spec_of(values)
         except UsageError as error:
@@ -101,11 +101,11 @@ class LaunchRequests:
             raise SwitchError("the launcher supports neither --hostname nor health commands")
         if spec.given.get(ProgramSpec.generator) in (PTRACE, KERNEL):
             raise SwitchError("the launcher supports only seccomp")
-        registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.words))
-        return registration, len(arguments) - len(values.words)
+        registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))
+        return registration, len(arguments) - len(values.args)
 
     def _reply(self, client: Client, *parts: bytes) -> None:
-        if not self._control.send(client, wire.parts(*parts)):
+        if not self._control.send(client, wire.encode_parts(*parts)):
             self._control.drop(client)
 
 

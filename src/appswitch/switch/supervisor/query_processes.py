@@ -93,11 +93,11 @@ def _reply(view: View, request: ControlRequest, answer: Answer) -> bytes:
     try:
         result = answer(view)
         if request.indented:
-            return wire.granted(indented(result))
+            return wire.encode_result(indented(result))
         return wire.encode({"ok": True, "result": result}, wire.REPLY_LIMIT)
     except SwitchError as error:
         return wire.encode({"ok": False, "error": str(error)})
-    except wire.Malformed as error:
+    except wire.MalformedMessage as error:
         return wire.encode({"ok": False, "error": f"the response is too large: {error}"})
     except Exception:
         log.exception("a query failed")

@@ -24,7 +24,7 @@ log = logging.getLogger("appswitch.supervisor")
 def create_files(context: Context) -> None:
     """Allocate all the space that the switch needs to keep running on a full disk. Raises OSError."""
     run_dir, roles = context.run_dir, context.roles
-    paths.furnish(run_dir)
+    paths.create_subdirectories(run_dir)
     store.make(run_dir.table)
     for role in ("relay", "router"):
         Counters(f"{run_dir.stats}/{role}")
