@@ -22,4 +22,4 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
     """Replace this process with `argv`."""
-    confine.become(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
+    confine.exec_program(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})

@@ -15,7 +15,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.kubernetes import install
 from appswitch.kubernetes.joining import Joiner
-from appswitch.kubernetes.state import State
+from appswitch.kubernetes.state import AgentState
 from appswitch.switch.settings.parsers import host_name
 from appswitch.switch.settings.spec import SETTINGS
 
@@ -49,7 +49,7 @@ def _run_agent(values: Values) -> int:
     with suppress(SwitchError):  # if the node's name is too long, the switch chooses a host name
         name = host_name(node)
     joiner = Joiner(server, secret, run_dir, {"interface": address, "name": name}) if secret else None
-    state = State(node, ignore_other_policies=values.flag("--ignore-other-policies"))
+    state = AgentState(node, ignore_other_policies=values.flag("--ignore-other-policies"))
     ready_file = values.one("--ready-file")
     agent.Agent(server, state, run_dir, Path(ready_file) if ready_file else None).run(joiner)
 

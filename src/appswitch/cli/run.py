@@ -22,12 +22,12 @@ from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.wire import AttachDescriptors, RegisterProgram
 from appswitch.launch import confine
-from appswitch.launch.namespace_setup import Plan, source4
+from appswitch.launch.namespace_setup import NamespacePlan, source4
 from appswitch.model import run_arguments
 from appswitch.model.program_spec import ProgramSpec
 
 if TYPE_CHECKING:
-    from appswitch.launch.check_runner import Runner
+    from appswitch.launch.check_runner import CheckRunner
     from appswitch.linux.user import User
 
 _EXIT_FAILURE, _EXIT_NOT_EXECUTABLE, _EXIT_NOT_FOUND = 125, 126, 127
@@ -78,7 +78,7 @@ def main(values: Values) -> int:
                 attach(lambda plan: confine.confine(plan, ptrace_filter))
             if runner is not None:
                 runner.start(environment)
-            confine.become(path, argv, environment)
+            confine.exec_program(path, argv, environment)
     except confine.NotFound as error:
         hint = ": options go before the program" if "--" in argv and "/" not in argv[0] else ""
         return print_stderr(f"{error}{hint}", _EXIT_NOT_FOUND)
@@ -116,14 +116,14 @@ def _become_user(account: User, environment: Mapping[bytes, bytes]) -> dict[byte
     return user.environment(account, environment)
 
 
-def _health_runner(spec: ProgramSpec) -> Runner | None:
+def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
     """Return the runner of the health check for --health cmd:COMMAND, or None without that option."""
     command = run_arguments.health_command(spec)
     if command is None:
         return None
-    from appswitch.launch.check_runner import Runner
+    from appswitch.launch.check_runner import CheckRunner
 
-    return Runner(command)
+    return CheckRunner(command)
 
 
 def _register(
@@ -158,10 +158,10 @@ def _confine_and_attach(
     spec: ProgramSpec,
     trace_to: str | None,
     runner_fds: list[int],
-    confine_process: Callable[[Plan], confine.Handover],
+    confine_process: Callable[[NamespacePlan], confine.Handover],
 ) -> None:
     """Confine this process, hand its descriptors to the switch, and wait until a worker has adopted it."""
-    plan = Plan(
+    plan = NamespacePlan(
         user=os.geteuid() != 0,
         addresses=registration["addresses"],
         nameserver=registration["nameserver"],
@@ -176,7 +176,7 @@ def _confine_and_attach(
     switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace_fds + runner_fds)
 
 
-def _confine_for_kernel(stack: ExitStack, user: User | None, plan: Plan) -> confine.Handover:
+def _confine_for_kernel(stack: ExitStack, user: User | None, plan: NamespacePlan) -> confine.Handover:
     """Confine this process for the kernel generator. `stack` cleans up if the start fails."""
     from appswitch.launch import kernel_generator
 

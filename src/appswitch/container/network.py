@@ -81,7 +81,7 @@ def has_default_route(pid: int) -> bool:
 
 
 def set_up(
-    pid: int, listener: int, engine_fd: int, plan: namespace_setup.Plan, sysctls: Mapping[str, str]
+    pid: int, listener: int, engine_fd: int, plan: namespace_setup.NamespacePlan, sysctls: Mapping[str, str]
 ) -> confine.Handover:
     """Set up the process's new network namespace like that of any other program. Raises OSError.
 
@@ -98,7 +98,7 @@ def set_up(
             if name.startswith("net."):
                 with suppress(FileNotFoundError):  # the setting is for one of the engine's devices
                     Path("/proc/sys", name.replace(".", "/")).write_text(value)
-        program_namespace = namespace_setup.furnish(plan)
+        program_namespace = namespace_setup.populate(plan)
         Path(ports.FIRST_UNPRIVILEGED).write_bytes(inherited[ports.FIRST_UNPRIVILEGED])
         return confine.handover(listener, program_namespace, [sock_diag.open_socket().detach() for _ in range(3)])
 

@@ -1,4 +1,6 @@
-"""What the DaemonSet runs on each node: the installer and the node agent. Both are clients of the switch.
+"""The two programs that the DaemonSet runs on each node. Both are clients of the switch.
 
-`services`, `pods` and `state` decide, and are pure. `api` is the only module that needs the optional client library.
+The installer (`install`, `host`) copies AppSwitch to the node, starts the switch and configures containerd. The node
+agent (`agent`) watches the API server and reports Services and pods to the switch; `joining` joins the switches into a
+cluster. `services`, `pods` and `state` are pure. Only `api` needs the optional Kubernetes client library.
 """

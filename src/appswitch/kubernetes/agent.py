@@ -1,4 +1,8 @@
-"""The node agent: a thread for each kind of object follows the API server, and the main thread tells the switch."""
+"""The node agent, which keeps this node's switch informed of Kubernetes Services and pods.
+
+One thread for each kind of object watches the API server, and the main thread reports the changes. Each report renews a
+lease. If the lease expires, the switch leaves traffic to the pod network and kube-proxy.
+"""
 
 from __future__ import annotations
 
@@ -18,9 +22,9 @@ from typing import NoReturn
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.kubernetes.api import Api, ApiError
+from appswitch.kubernetes.api import Api, ApiServerError
 from appswitch.kubernetes.joining import Joiner
-from appswitch.kubernetes.state import GROUPS, READERS, Report, State, Update, messages
+from appswitch.kubernetes.state import GROUPS, READERS, AgentState, Report, Update, messages
 
 log = logging.getLogger("appswitch.agent")
 
@@ -32,9 +36,9 @@ _MIN_BACKOFF, _MAX_BACKOFF = 0.25, 5.0
 
 
 class Agent:
-    """`ready_file` is created when the switch has the first complete report."""
+    """Relays changes from the API server to the switch. It creates `ready_file` after the first complete report."""
 
-    def __init__(self, api: Api, state: State, run_dir: RunDir, ready_file: Path | None) -> None:
+    def __init__(self, api: Api, state: AgentState, run_dir: RunDir, ready_file: Path | None) -> None:
         self._api, self._state, self._run_dir, self._ready_file = api, state, run_dir, ready_file
         self._updates: queue.SimpleQueue[Update | Exception] = queue.SimpleQueue()
         self._connection: client.ControlConnection | None = None
@@ -43,24 +47,26 @@ class Agent:
         self._warnings: set[str] = set()
 
     def run(self, joiner: Joiner | None) -> NoReturn:
-        """Raises SwitchError if only a restart can help."""
+        """Run forever. Raises SwitchError on a failure that only a restart can fix."""
         for kind in (*READERS, GROUPS):
-            self._start(partial(self._follow, kind))
+            self._start_thread(partial(self._follow, kind))
         if joiner is not None:
-            self._start(joiner.run)
+            self._start_thread(joiner.run)
         while True:
-            self._collect()
+            self._apply_updates()
             warnings = self._state.warnings()
             for warning in sorted(warnings - self._warnings):
                 log.warning("%s", warning)
             self._warnings = warnings
             try:
-                self._report()
+                self._send_report()
             except SwitchError as error:
                 self._disconnect(str(error))
                 self._check_mount()
 
-    def _start(self, work: Callable[[], None]) -> None:
+    def _start_thread(self, work: Callable[[], None]) -> None:
+        """Run `work` in a thread, and pass any exception to the main thread."""
+
         def guarded() -> None:
             try:
                 work()
@@ -70,6 +76,7 @@ class Agent:
         threading.Thread(target=guarded, daemon=True).start()
 
     def _follow(self, kind: str) -> None:
+        """Queue the updates of one kind of object forever, retrying with backoff after errors."""
         backoff = _MIN_BACKOFF
         while True:
             try:
@@ -77,13 +84,13 @@ class Agent:
                     self._updates.put(update)
                     if not update.complete or kind == GROUPS:
                         backoff = _MIN_BACKOFF
-            except ApiError as error:
+            except ApiServerError as error:
                 if backoff in (_MIN_BACKOFF, _MAX_BACKOFF) and error.status != HTTPStatus.GONE:
                     log.warning("cannot watch %s, retrying: %s", kind, error)
             time.sleep(backoff * random.uniform(0.5, 1))
             backoff = min(2 * backoff, _MAX_BACKOFF)
 
-    def _collect(self) -> None:
+    def _apply_updates(self) -> None:
         """Wait for updates until the next heartbeat is due, and apply them."""
         with suppress(queue.Empty):
             first = self._updates.get(timeout=HEARTBEAT)
@@ -93,7 +100,8 @@ class Agent:
                     raise update
                 self._state.apply(update)
 
-    def _report(self) -> None:
+    def _send_report(self) -> None:
+        """Send the changes since the last report to the switch, and renew the lease."""
         lease = self._state.lease(time.monotonic())
         if not lease:
             self._disconnect("waiting for the API server")
@@ -116,14 +124,16 @@ class Agent:
         self._set_status(f"not synced, so pods use the pod network and kube-proxy: {reason}", logging.WARNING)
 
     def _set_status(self, status: str, level: int) -> bool:
-        """Returns whether it has changed."""
+        """Log the status if it has changed, and return whether it has."""
         changed, self._status = status != self._status, status
         if changed:
             log.log(level, "%s", status)
         return changed
 
     def _check_mount(self) -> None:
-        """`appswitch down` removes the run directory, and a container's mount goes on showing the removed one."""
+        """Raise SwitchError if `appswitch down` has removed the run directory, which our mount would never show
+        again.
+        """
         with suppress(OSError):
             if os.stat(self._run_dir.path).st_nlink == 0:
                 raise SwitchError(

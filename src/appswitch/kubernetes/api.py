@@ -1,4 +1,7 @@
-"""The API server, through the official client library. Objects stay JSON, which is much faster than its models."""
+"""Accesses the Kubernetes API server through the official client library.
+
+Objects are kept as plain JSON, which is much faster than the library's model classes.
+"""
 
 from __future__ import annotations
 
@@ -16,16 +19,16 @@ from kubernetes import client, config
 from appswitch.control.errors import SwitchError
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, Update
 
-#: Seconds that one watch lasts. A silent watch may be a dead one; its regular end shows that nothing was missed.
+#: The duration of one watch. A silent watch may be dead, whereas its regular end proves that nothing was missed.
 WATCH_SECONDS = 4
-#: Seconds between two looks at the API groups.
+#: Seconds between two polls of the API groups.
 DISCOVERY_INTERVAL = 30.0
 _CONNECT_TIMEOUT, _READ_TIMEOUT = 3.0, 60.0
 _PAGE_SIZE = 500
 
 
-class ApiError(Exception):
-    """The API server cannot be reached, or has refused. `status`: of HTTP, or 0."""
+class ApiServerError(Exception):
+    """The API server is unreachable or has refused a request. `status` is the HTTP status, or 0."""
 
     def __init__(self, reason: str, status: int = 0) -> None:
         super().__init__(reason)
@@ -33,7 +36,7 @@ class ApiError(Exception):
 
 
 class Api:
-    """Uses `kubeconfig`, or else the pod's service account. Raises SwitchError if that is not possible."""
+    """A client that uses `kubeconfig`, or else the pod's service account. Raises SwitchError without credentials."""
 
     def __init__(self, node: str, kubeconfig: str | None) -> None:
         settings = client.Configuration()
@@ -42,14 +45,14 @@ class Api:
                 config.load_kube_config(kubeconfig, client_configuration=settings)
             else:
                 config.load_incluster_config(client_configuration=settings)
-        except Exception as error:  # a malformed file raises all kinds
+        except Exception as error:  # a malformed file raises many kinds of exception
             raise SwitchError(
                 f"there are no credentials for the API server ({error}): run the agent in a pod, or give --kubeconfig"
             ) from None
         settings.retries = False
         shared = client.ApiClient(settings)
         self._core, self._apis = client.CoreV1Api(shared), client.ApisApi(shared)
-        self._lists: dict[str, Callable[..., Any]] = {
+        self._list_methods: dict[str, Callable[..., Any]] = {
             PODS: partial(self._core.list_pod_for_all_namespaces, field_selector=f"spec.nodeName={node}"),
             SERVICES: self._core.list_service_for_all_namespaces,
             SLICES: client.DiscoveryV1Api(shared).list_endpoint_slice_for_all_namespaces,
@@ -57,75 +60,80 @@ class Api:
         }
 
     def follow(self, kind: str) -> Iterator[Update]:
-        """All objects of this kind, then their changes. Ends by raising ApiError."""
+        """Yield all objects of this kind, then their changes. The iteration ends only by raising ApiError."""
         while kind == GROUPS:
-            groups = _get(self._apis.get_api_versions)["groups"]
+            groups = _call(self._apis.get_api_versions)["groups"]
             yield Update(kind, {group["name"]: True for group in groups}, True, time.monotonic())
             time.sleep(DISCOVERY_INTERVAL)
         objects, version = self._list(kind)
         yield Update(kind, objects, True, time.monotonic())
         while True:
-            began = time.monotonic()
+            started_at = time.monotonic()
             for action, item in self._watch(kind, version):
                 version = item["metadata"]["resourceVersion"]
                 if action != "BOOKMARK":
                     yield Update(kind, {_key(item): None if action == "DELETED" else READERS[kind](item)})
-            # Events that were slow to be read are as old as the watch's end on the server.
-            ended = min(time.monotonic(), began + WATCH_SECONDS)
-            if ended < began + 1:
+            # If we read the events slowly, they are only confirmed up to the time at which the server ended the watch.
+            ended_at = min(time.monotonic(), started_at + WATCH_SECONDS)
+            if ended_at < started_at + 1:
                 time.sleep(1)
             else:
-                yield Update(kind, {}, False, ended)
+                yield Update(kind, {}, False, ended_at)
 
     def _list(self, kind: str) -> tuple[dict[str, Any], str]:
-        objects, rest = {}, None
+        """Return all objects of this kind by NAMESPACE/NAME, and the resource version to watch from."""
+        objects, continue_token = {}, None
         while True:
-            page = _get(self._lists[kind], limit=_PAGE_SIZE, _continue=rest)
+            page = _call(self._list_methods[kind], limit=_PAGE_SIZE, _continue=continue_token)
             objects.update({_key(item): READERS[kind](item) for item in page["items"] or ()})
-            if not (rest := page["metadata"].get("continue")):
+            if not (continue_token := page["metadata"].get("continue")):
                 return objects, page["metadata"]["resourceVersion"]
 
     def _watch(self, kind: str, version: str) -> Iterator[tuple[str, Any]]:
         options = {"resource_version": version, "allow_watch_bookmarks": True, "timeout_seconds": WATCH_SECONDS}
-        with _response(self._lists[kind], 2.0 * WATCH_SECONDS, watch=True, **options) as lines:
+        with _response(self._list_methods[kind], 2.0 * WATCH_SECONDS, watch=True, **options) as lines:
             for line in lines:
                 event = json.loads(line)
                 if event["type"] == "ERROR":
-                    raise ApiError(event["object"].get("message", ""), event["object"].get("code", 0))
+                    raise ApiServerError(event["object"].get("message", ""), event["object"].get("code", 0))
                 yield event["type"], event["object"]
 
     def read_token(self, secret: str) -> tuple[str, str]:
-        """The key `token` of the Secret NAMESPACE/NAME, or "", and the Secret's version. Raises ApiError."""
+        """Return the key `token` of the Secret NAMESPACE/NAME (or ""), and the Secret's version. Raises ApiError."""
         namespace, _, name = secret.partition("/")
-        found = _get(self._core.read_namespaced_secret, name=name, namespace=namespace)
-        text = base64.b64decode((found.get("data") or {}).get("token") or "").decode(errors="replace")
-        return text.strip(), found["metadata"]["resourceVersion"]
+        document = _call(self._core.read_namespaced_secret, name=name, namespace=namespace)
+        text = base64.b64decode((document.get("data") or {}).get("token") or "").decode(errors="replace")
+        return text.strip(), document["metadata"]["resourceVersion"]
 
     def write_token(self, secret: str, token: str, version: str) -> None:
-        """Raises ApiError, with status 409 if the Secret has changed since that version."""
+        """Store the token in the Secret. Raises ApiError, with status 409 if the Secret has changed since `version`."""
         namespace, _, name = secret.partition("/")
         body = {"metadata": {"resourceVersion": version}, "stringData": {"token": token}}
-        _get(self._core.patch_namespaced_secret, name=name, namespace=namespace, body=body)
+        _call(self._core.patch_namespaced_secret, name=name, namespace=namespace, body=body)
 
 
 def _key(item: Any) -> str:
     return f"{item['metadata']['namespace']}/{item['metadata']['name']}"
 
 
-def _get(method: Callable[..., Any], **arguments: Any) -> Any:
+def _call(method: Callable[..., Any], **arguments: Any) -> Any:
+    """Call a method of the client library and return the decoded JSON. Raises ApiError."""
     with _response(method, _READ_TIMEOUT, **arguments) as response:
         return json.loads(response.read())
 
 
 @contextmanager
 def _response(method: Callable[..., Any], timeout: float, **arguments: Any) -> Iterator[Any]:
+    """Call a method of the client library and yield the raw response. Every failure becomes an ApiError."""
     try:
         response = method(_preload_content=False, _request_timeout=(_CONNECT_TIMEOUT, timeout), **arguments)
         with response:
             if response.status >= 300:
-                raise ApiError(f"{response.status} {response.read(300).decode(errors='replace')}", response.status)
+                raise ApiServerError(
+                    f"{response.status} {response.read(300).decode(errors='replace')}", response.status
+                )
             yield response
     except client.ApiException as error:
-        raise ApiError(f"{error.status} {error.reason}: {error.body!s:.300}", error.status or 0) from None
+        raise ApiServerError(f"{error.status} {error.reason}: {error.body!s:.300}", error.status or 0) from None
     except (urllib3.exceptions.HTTPError, OSError, json.JSONDecodeError) as error:
-        raise ApiError(str(error)) from None
+        raise ApiServerError(str(error)) from None

@@ -1,4 +1,4 @@
-"""From a privileged container with the host's PIDs onto the host, and what runs there."""
+"""Lets the installer, in a privileged container with hostPID, enter the node and restart its containerd."""
 
 from __future__ import annotations
 
@@ -16,9 +16,9 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux import libc
 
-#: The host's files, as a container sees them.
+#: The host's root directory, as seen from the container.
 ROOT = Path("/proc/1/root")
-#: Seconds that containerd may take to end or to start.
+#: Seconds that containerd may take to stop or to start.
 RESTART_TIMEOUT = 60.0
 #: Seconds that a service manager is given to start containerd again.
 _RESPAWN_TIMEOUT = 3.0
@@ -38,61 +38,62 @@ def enter() -> None:
 
 
 def control_groups(membership: str, mounts: str) -> list[str]:
-    """The directories of a process's control groups, from its /proc/PID/cgroup and from /proc/mounts. Pure."""
-    found = []
+    """Return the directories of a process's control groups, given its /proc/PID/cgroup and /proc/mounts. Pure."""
+    directories = []
     for line in membership.splitlines():
         _, controllers, path = line.split(":", 2)
         for _, directory, kind, options, *_ in map(str.split, mounts.splitlines()):
-            wanted = set(controllers.split(",")) <= set(options.split(","))
-            if (kind == "cgroup" and wanted) if controllers else kind == "cgroup2":
-                found.append(directory + path.rstrip("/"))
+            has_controllers = set(controllers.split(",")) <= set(options.split(","))
+            if (kind == "cgroup" and has_controllers) if controllers else kind == "cgroup2":
+                directories.append(directory + path.rstrip("/"))
                 break
-    return found
+    return directories
 
 
 def has_systemd() -> bool:
     return os.path.isdir("/run/systemd/system")  # sd_booted(3)
 
 
-def run(*words: str | Path) -> None:
-    """Raises SwitchError if the command fails."""
-    if code := subprocess.run(words, stdin=subprocess.DEVNULL).returncode:
-        raise SwitchError(f"`{' '.join(map(str, words))}` failed with exit code {code}: the lines above say why")
+def run(*argv: str | Path) -> None:
+    """Run a command. Raises SwitchError if it fails."""
+    if code := subprocess.run(argv, stdin=subprocess.DEVNULL).returncode:
+        raise SwitchError(f"`{' '.join(map(str, argv))}` failed with exit code {code}: the lines above say why")
 
 
 class Containerd(NamedTuple):
-    """The running daemon, found by its socket."""
+    """The running containerd daemon, with everything that is needed to start it again."""
 
     socket: str
     pid: int
-    words: list[str]
+    argv: list[str]
     environment: dict[str, str]
     directory: str
 
     @classmethod
     def find(cls, path: str) -> Containerd:
-        """Raises SwitchError if none listens there."""
-        if not (pid := _listener(path)):
+        """Return the daemon that listens at this socket path. Raises SwitchError if there is none."""
+        if not (pid := _listener_pid(path)):
             raise SwitchError(f"containerd does not listen at {path} on the node: give its socket with --containerd")
-        words, variables = (
+        argv, variables = (
             os.fsdecode(Path(f"/proc/{pid}/{name}").read_bytes()).split("\0")[:-1] for name in ("cmdline", "environ")
         )
         environment = dict(variable.split("=", 1) for variable in variables if "=" in variable)
-        return cls(path, pid, words, environment, os.readlink(f"/proc/{pid}/cwd"))
+        return cls(path, pid, argv, environment, os.readlink(f"/proc/{pid}/cwd"))
 
     @property
     def config(self) -> Path:
-        words = [part for word in self.words for part in word.split("=", 1)]
-        given = [words[at + 1] for at, word in enumerate(words[:-1]) if word in ("-c", "--config", "-config")]
+        """The path of the daemon's configuration file."""
+        argv = [part for arg in self.argv for part in arg.split("=", 1)]
+        given = [argv[index + 1] for index, arg in enumerate(argv[:-1]) if arg in ("-c", "--config", "-config")]
         return Path(self.directory, given[-1] if given else "/etc/containerd/config.toml")
 
     def restart(self) -> None:
-        """Containers keep running meanwhile. Raises SwitchError or OSError."""
+        """Restart the daemon. Containers keep running meanwhile. Raises SwitchError or OSError."""
         if has_systemd():
             run("systemctl", "restart", "containerd")
             return
         with ExitStack() as stack:
-            output = stack.enter_context(open(_log_of(self.pid), "ab"))
+            output = stack.enter_context(open(_log_path(self.pid), "ab"))
             process = os.pidfd_open(self.pid)
             stack.callback(os.close, process)
             signal.pidfd_send_signal(process, signal.SIGTERM)
@@ -100,7 +101,7 @@ class Containerd(NamedTuple):
                 raise SwitchError("containerd does not end: restart it yourself, so that it reads its settings")
             if not self._await_socket(_RESPAWN_TIMEOUT):
                 subprocess.Popen(
-                    self.words,
+                    self.argv,
                     cwd=self.directory,
                     env=self.environment,
                     stdin=subprocess.DEVNULL,
@@ -113,20 +114,21 @@ class Containerd(NamedTuple):
 
     def _await_socket(self, seconds: float) -> bool:
         deadline = time.monotonic() + seconds
-        while not _listener(self.socket):
+        while not _listener_pid(self.socket):
             if time.monotonic() > deadline:
                 return False
             time.sleep(0.1)
         return True
 
 
-def _log_of(pid: int) -> str:
+def _log_path(pid: int) -> str:
+    """Return the path of the process's standard error if that is a regular file, or else /dev/null."""
     path = f"/proc/{pid}/fd/2"
     return path if os.path.isfile(path) else os.devnull
 
 
-def _listener(path: str) -> int:
-    """The process that listens at this socket, or 0."""
+def _listener_pid(path: str) -> int:
+    """Return the pid of the process that listens at this socket, or 0."""
     with socket.socket(socket.AF_UNIX) as sock:
         sock.settimeout(RESTART_TIMEOUT)
         return 0 if sock.connect_ex(path) else wire.peer_credentials(sock)[0]

@@ -1,7 +1,7 @@
-"""Installs the image's release on the node: its files, the switch, and containerd's runtime.
+"""Installs the DaemonSet image's release on the node: its files, the switch, and containerd's runtime.
 
 A release is a directory with its own Python and libraries. It has the same path in the image and on the host, and its
-name ends with a digest of its contents. Every step does nothing if it is done already.
+name ends with a digest of its contents. Every step is idempotent.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ HOME = Path("/opt/appswitch")
 RELEASES = HOME / "releases"
 #: A link to the release that was last installed in full.
 CURRENT = HOME / "current"
-#: Where a release has the unit of `packaging/systemd`.
+#: The path, within a release, of the unit file from `packaging/systemd`.
 UNIT_TEMPLATE = "share/appswitch.service"
 _UNIT = Path("/etc/systemd/system/appswitch.service")
-#: containerd's settings as it has read them. Exists only from before a change until after the restart.
+#: A copy of the settings that containerd is running with. It exists only from before a change until the restart.
 _LOADED_CONFIG = HOME / "containerd-loaded.toml"
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
 
 def own_release() -> Path:
-    """Raises SwitchError if this is not the image's AppSwitch."""
+    """Return the directory of the running release. Raises SwitchError if this is not the image's AppSwitch."""
     release = Path(sys.executable).parents[1]
     if release.parent != RELEASES:
         raise SwitchError("only the DaemonSet's image can install a node: see docs/kubernetes.md")
@@ -41,14 +41,14 @@ def own_release() -> Path:
 
 
 def move_to_host(arguments: list[str], settings: Mapping[str, str]) -> NoReturn:
-    """Copy the release to the host, and become its command there. `settings`: the variables that it keeps."""
+    """Copy the release to the host, and execute `appswitch` there with the environment variables in `settings`."""
     release = own_release()
     if os.path.samefile("/", host.ROOT) and os.getpid() == 1:
         raise SwitchError("the installer cannot see the node: its pod needs `hostPID: true`")
-    container = os.open(release, os.O_RDONLY | os.O_DIRECTORY)
+    release_fd = os.open(release, os.O_RDONLY | os.O_DIRECTORY)
     host.enter()
     if not release.exists():
-        os.fchdir(container)
+        os.fchdir(release_fd)
         partial = release.with_name(f".{release.name}")
         shutil.rmtree(partial, ignore_errors=True)
         shutil.copytree(".", partial, symlinks=True)
@@ -60,10 +60,13 @@ def move_to_host(arguments: list[str], settings: Mapping[str, str]) -> NoReturn:
 
 
 def set_up(containerd_socket: str, settings: Mapping[str, str]) -> None:
-    """On the host. The switch comes first, so that the runtime never lacks it. Raises SwitchError or OSError."""
+    """Install the release; call this on the host. Raises SwitchError or OSError.
+
+    The switch starts first, so that the runtime never runs without it.
+    """
     release, previous = own_release(), CURRENT.resolve()
     containerd = host.Containerd.find(containerd_socket)
-    os.environ["PATH"] = f"{containerd.environment.get('PATH', _PATH)}:{_PATH}"  # for its runc
+    os.environ["PATH"] = f"{containerd.environment.get('PATH', _PATH)}:{_PATH}"  # to find containerd's runc
     _start_switch(release, settings, upgrade=previous != release)
     _add_runtime(release, containerd)
     if previous != release:
@@ -71,11 +74,12 @@ def set_up(containerd_socket: str, settings: Mapping[str, str]) -> None:
         link.unlink(missing_ok=True)
         link.symlink_to(release)
         link.replace(CURRENT)
-        for old in set(RELEASES.iterdir()) - {release, previous}:  # a former gateway may still run the previous one
+        for old in set(RELEASES.iterdir()) - {release, previous}:  # an old gateway process may still use `previous`
             shutil.rmtree(old)
 
 
 def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) -> None:
+    """Start the switch, as a systemd unit if possible, or upgrade the running one."""
     command = release / "bin/appswitch"
     run_dir = RunDir(settings.get(paths.RUN_DIR_VARIABLE, paths.SYSTEM_RUN_DIR))
     if (connection := client.connect(run_dir, uid=0)) is not None:
@@ -94,16 +98,17 @@ def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) 
 
 
 def unit(template: str, command: Path, settings: Mapping[str, str]) -> str:
-    """The packaged unit, for this command and with these variables. Pure."""
+    """Return the unit file from the template, with this command path and these environment variables. Pure."""
     lines = ["[Service]"]
     for name, value in sorted(settings.items()):
         quoted = f"{name}={value}".replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("%", "%%")
         lines.append(f'Environment="{quoted}"')
-    text = re.sub(r"(?m)^(Exec\w+=)appswitch ", lambda found: f"{found[1]}{command} ", template)
+    text = re.sub(r"(?m)^(Exec\w+=)appswitch ", lambda match: f"{match[1]}{command} ", template)
     return text.replace("[Service]", "\n".join(lines))
 
 
 def _add_runtime(release: Path, containerd: host.Containerd) -> None:
+    """Register our runtime in containerd's settings, and restart containerd if they have changed."""
     config = containerd.config
     if not _LOADED_CONFIG.exists():
         storage.write_atomically(str(_LOADED_CONFIG), config.read_bytes() if config.exists() else b"")

@@ -22,12 +22,15 @@ if TYPE_CHECKING:
 log = logging.getLogger("appswitch.agent")
 
 NOTHING, CREATE, JOIN, LEAVE, PUBLISH, CONFLICT = "nothing", "create", "join", "leave", "publish", "conflict"
-#: Seconds between two checks when all is well, and at first after a failure.
+#: Seconds between two checks while all is well, and the initial delay after a failure.
 CHECK_INTERVAL, RETRY_INTERVAL = 60.0, 2.0
 
 
 def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -> str:
-    """`shared`: the Secret's token. `own`: this switch's. `alive`: its cluster's live members' addresses. Pure."""
+    """Return the action that brings this switch into the cluster of the Secret. Pure.
+
+    `shared` is the Secret's token and `own` is this switch's. `alive` has the addresses of its cluster's live members.
+    """
     if own is None:
         return CREATE if shared is None else JOIN
     if shared is None:
@@ -39,13 +42,16 @@ def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -
 
 
 class Joiner:
-    """`secret`: NAMESPACE/NAME. `node` has this node's name and address, as in a `join` request."""
+    """Keeps this switch in the cluster whose token is in the Secret `secret` (NAMESPACE/NAME).
+
+    `node` has this node's name and address, as in a `join` request.
+    """
 
     def __init__(self, api: Api, secret: str, run_dir: RunDir, node: dict[str, str | None]) -> None:
         self._api, self._secret, self._run_dir, self._node = api, secret, run_dir, node
 
     def run(self) -> None:
-        from appswitch.kubernetes.api import ApiError  # here, so that `next_step` needs no client library
+        from appswitch.kubernetes.api import ApiServerError  # imported late: `next_step` must work without the library
 
         backoff = RETRY_INTERVAL
         while True:
@@ -53,26 +59,27 @@ class Joiner:
                 if self._step() == NOTHING:
                     backoff = RETRY_INTERVAL
                     time.sleep(CHECK_INTERVAL * random.uniform(0.5, 1.5))
-            except (ApiError, SwitchError, tokens.TokenError) as error:
-                if getattr(error, "status", 0) != HTTPStatus.CONFLICT:  # another node was first
+            except (ApiServerError, SwitchError, tokens.TokenError) as error:
+                if getattr(error, "status", 0) != HTTPStatus.CONFLICT:  # a conflict means that another node was first
                     log.warning("cannot join the switches by the Secret %s, retrying: %s", self._secret, error)
                     time.sleep(backoff)
                     backoff = min(2 * backoff, CHECK_INTERVAL)
 
     def _step(self) -> str:
+        """Perform the next action and return it. NOTHING means that no further action is needed."""
         shared, version = self._api.read_token(self._secret)
         own, alive = "", []
-        if self._ask(GetStatus()).get("cluster"):
-            own = self._ask(GetToken())
-            alive = [member["address"] for member in self._ask(ListMembers()) if member["state"] == "alive"]
+        if self._request(GetStatus()).get("cluster"):
+            own = self._request(GetToken())
+            alive = [member["address"] for member in self._request(ListMembers()) if member["state"] == "alive"]
             if not alive:
                 raise SwitchError("the switch has not listed its cluster's members yet")
         step = next_step(tokens.decode(shared) if shared else None, tokens.decode(own) if own else None, alive)
         if step in (CREATE, JOIN):
-            joined = self._ask(JoinCluster(cluster=self._node | {"token": shared or None}))
+            joined = self._request(JoinCluster(cluster=self._node | {"token": shared or None}))
             log.info("this node is %s in the cluster %s", joined["name"], joined["label"])
         elif step == LEAVE:
-            self._ask(LeaveCluster())
+            self._request(LeaveCluster())
         elif step == PUBLISH:
             self._api.write_token(self._secret, own, version)
             return NOTHING
@@ -82,5 +89,5 @@ class Joiner:
             )
         return step
 
-    def _ask(self, request: ControlRequest) -> Any:
+    def _request(self, request: ControlRequest) -> Any:
         return client.request(self._run_dir, request).get("result")

@@ -1,4 +1,4 @@
-"""Which endpoints each ClusterIP leads to, by kube-proxy's rules. Pure: objects come in as the API's JSON."""
+"""Maps each ClusterIP and port to its endpoints, by kube-proxy's rules. Pure: the input is the API's JSON."""
 
 from __future__ import annotations
 
@@ -8,14 +8,18 @@ from typing import Any, NamedTuple
 from appswitch.model.routing import cluster_ip
 
 Object = Mapping[str, Any]
-#: By "ADDRESS PORT": the Service's name, and its endpoints in the same form. See `cluster_ip.parse`.
+#: Maps "ADDRESS PORT" to the Service's name and its endpoints, in the same form. See `cluster_ip.parse`.
 Entries = dict[str, tuple[str, tuple[str, ...]]]
 
 _SERVICE_NAME, _OTHER_PROXY = "kubernetes.io/service-name", "service.kubernetes.io/service-proxy-name"
 
 
-class Service(NamedTuple):
-    """`addresses`: empty if it has none, or is left to another proxy. `ports`: the TCP ones, by name."""
+class KubernetesService(NamedTuple):
+    """A Kubernetes Service.
+
+    `addresses` is empty if it has no ClusterIP or is left to another proxy. `ports` has its TCP ports by name.
+    `node_local` means internalTrafficPolicy: Local.
+    """
 
     name: str
     addresses: tuple[str, ...]
@@ -23,8 +27,10 @@ class Service(NamedTuple):
     node_local: bool
 
 
-class Endpoint(NamedTuple):
-    """`draining`: it is terminating, but still serves. `hinted`: topology-aware routing applies to it."""
+class SliceEndpoint(NamedTuple):
+    """A Service's backend. `draining` means terminating but still serving; `hinted` means that it has topology
+    hints.
+    """
 
     address: str
     node: str
@@ -33,29 +39,29 @@ class Endpoint(NamedTuple):
     hinted: bool
 
 
-class Slice(NamedTuple):
-    """`service`: NAMESPACE/NAME. `family`: IPv4, IPv6 or FQDN."""
+class EndpointSlice(NamedTuple):
+    """An EndpointSlice. `service` is NAMESPACE/NAME, and `family` is IPv4, IPv6 or FQDN."""
 
     service: str
     family: str
     ports: dict[str, int]
-    endpoints: tuple[Endpoint, ...]
+    endpoints: tuple[SliceEndpoint, ...]
 
 
-def read_service(item: Object) -> Service:
+def read_service(item: Object) -> KubernetesService:
     meta, spec = item["metadata"], item.get("spec") or {}
     addresses = tuple(each for each in spec.get("clusterIPs") or () if each != "None")
     if spec.get("sessionAffinity", "None") != "None" or _OTHER_PROXY in (meta.get("labels") or {}):
         addresses = ()
     name = f"{meta['name']}.{meta['namespace']}.svc"
-    return Service(name, addresses, _tcp_ports(spec), spec.get("internalTrafficPolicy") == "Local")
+    return KubernetesService(name, addresses, _tcp_ports(spec), spec.get("internalTrafficPolicy") == "Local")
 
 
-def read_slice(item: Object) -> Slice:
+def read_slice(item: Object) -> EndpointSlice:
     meta = item["metadata"]
     service = f"{meta['namespace']}/{(meta.get('labels') or {}).get(_SERVICE_NAME, '')}"
-    endpoints = tuple(_endpoint(each) for each in item.get("endpoints") or () if each.get("addresses"))
-    return Slice(service, item["addressType"], _tcp_ports(item), endpoints)
+    endpoints = tuple(_read_endpoint(each) for each in item.get("endpoints") or () if each.get("addresses"))
+    return EndpointSlice(service, item["addressType"], _tcp_ports(item), endpoints)
 
 
 def _tcp_ports(owner: Object) -> dict[str, int]:
@@ -63,17 +69,17 @@ def _tcp_ports(owner: Object) -> dict[str, int]:
     return {each.get("name") or "": each["port"] for each in ports}
 
 
-def _endpoint(item: Object) -> Endpoint:
-    """For a Service with publishNotReadyAddresses, the control plane reports every endpoint as ready."""
+def _read_endpoint(item: Object) -> SliceEndpoint:
+    """Parse an endpoint. With publishNotReadyAddresses, the control plane itself reports every endpoint as ready."""
     conditions = item.get("conditions") or {}
     ready, serving = (conditions.get(name) is not False for name in ("ready", "serving"))
     draining = serving and bool(conditions.get("terminating"))
-    return Endpoint(item["addresses"][0], item.get("nodeName") or "", ready, draining, bool(item.get("hints")))
+    return SliceEndpoint(item["addresses"][0], item.get("nodeName") or "", ready, draining, bool(item.get("hints")))
 
 
-def entries(service: Service, slices: Collection[Slice], node: str) -> Entries:
-    """What the switch on this node handles itself. Whatever is missing here stays with kube-proxy."""
-    found: Entries = {}
+def entries(service: KubernetesService, slices: Collection[EndpointSlice], node: str) -> Entries:
+    """Return the Service's ports that this node's switch handles itself. All others stay with kube-proxy."""
+    handled: Entries = {}
     for address in service.addresses:
         family = "IPv6" if ":" in address else "IPv4"
         for name, port in service.ports.items():
@@ -84,8 +90,8 @@ def entries(service: Service, slices: Collection[Slice], node: str) -> Entries:
                 for endpoint in each.endpoints
                 if not service.node_local or endpoint.node == node
             ]
-            ready = {text for text, endpoint in candidates if endpoint.ready}
-            usable = ready or {text for text, endpoint in candidates if endpoint.draining}
+            ready = {target for target, endpoint in candidates if endpoint.ready}
+            usable = ready or {target for target, endpoint in candidates if endpoint.draining}
             if any(endpoint.hinted for _, endpoint in candidates) or (service.node_local and not usable):
                 continue
             key, entry = f"{address} {port}", (service.name, tuple(sorted(usable)))
@@ -93,5 +99,5 @@ def entries(service: Service, slices: Collection[Slice], node: str) -> Entries:
                 cluster_ip.parse(key, entry)
             except ValueError:
                 continue
-            found[key] = entry
-    return found
+            handled[key] = entry
+    return handled

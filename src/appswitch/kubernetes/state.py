@@ -1,4 +1,4 @@
-"""What the agent knows of the cluster, and the messages that bring a switch up to date with it. Pure."""
+"""The node agent's copy of the Kubernetes objects, and the messages that bring the switch up to date with it. Pure."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ READERS: dict[str, Callable[[Object], Any]] = {
     SLICES: services.read_slice,
     POLICIES: pods.read_policy,
 }
-#: Seconds for which knowledge is used after the API server last confirmed it.
+#: Seconds for which the objects are trusted after the API server last confirmed them.
 MAX_AGE = 10.0
-#: Bytes after which a message is sent. This keeps the supervisor's work for one message short, too.
+#: A message is sent once it exceeds this many bytes. This also limits the supervisor's work for one message.
 MESSAGE_SIZE = 32 << 10
 
 #: The sections of the `kubernetes` request, "services" and "pods", each with its entries.
@@ -30,9 +30,10 @@ Report = dict[str, dict[str, Any]]
 
 
 class Update(NamedTuple):
-    """`objects`: by NAMESPACE/NAME, as READERS return them; None is a deleted one. `complete`: there are no others.
+    """A change to the objects of one kind.
 
-    `confirmed`: when the API server showed that no change of this kind is missing; 0 if it did not.
+    `objects` maps NAMESPACE/NAME to a result of READERS, or to None for a deletion. `complete` means that no others
+    exist. `confirmed` is the time at which the API server proved that no change is missing, or 0 if it did not.
     """
 
     kind: str
@@ -41,12 +42,14 @@ class Update(NamedTuple):
     confirmed: float = 0.0
 
 
-class State:
+class AgentState:
+    """Holds the objects, and caches the report for the switch that is derived from them."""
+
     def __init__(self, node: str, *, ignore_other_policies: bool = False) -> None:
         self._node, self._ignore_other_policies = node, ignore_other_policies
         self._objects: dict[str, dict[str, Any]] = {kind: {} for kind in (*READERS, GROUPS)}
         self._confirmed: dict[str, float] = {}
-        self._slices: dict[str, dict[str, services.Slice]] = defaultdict(dict)
+        self._slices: dict[str, dict[str, services.EndpointSlice]] = defaultdict(dict)
         self._entries: dict[str, Entries] = {}
         self._outdated: set[str] = set()
         self._report: Report = {}
@@ -59,11 +62,12 @@ class State:
             if new is not None:
                 known[key] = new
             if new != old:
-                self._changed(update.kind, key, old, new)
+                self._on_change(update.kind, key, old, new)
         if update.confirmed:
             self._confirmed[update.kind] = update.confirmed
 
-    def _changed(self, kind: str, key: str, old: Any, new: Any) -> None:
+    def _on_change(self, kind: str, key: str, old: Any, new: Any) -> None:
+        """Invalidate the parts of the report that depend on this object, and update the index of slices."""
         self._report.pop("services" if kind in (SERVICES, SLICES) else "pods", None)
         if kind == SERVICES:
             self._outdated.add(key)
@@ -76,13 +80,15 @@ class State:
                 self._outdated.add(new.service)
 
     def lease(self, now: float) -> float:
-        """Seconds for which the switch may use the report; 0 before all is listed, and when any of it is too old."""
+        """Return the seconds for which the switch may use the report: 0 until all is listed, or if any kind is
+        stale.
+        """
         if self._confirmed.keys() != self._objects.keys():
             return 0.0
         return max(0.0, min(MAX_LEASE, *(self._confirmed[kind] + MAX_AGE - now for kind in READERS)))
 
     def report(self) -> Report:
-        """A section that has not changed is the same object as before."""
+        """Return the current report. A section that has not changed is the same object as in the last report."""
         if "services" not in self._report:
             self._report["services"] = self._services()
         if "pods" not in self._report:
@@ -94,6 +100,7 @@ class State:
         return dict(self._report)
 
     def _services(self) -> Entries:
+        """Recompute the entries of outdated Services, and return the entries of all."""
         while self._outdated:
             key = self._outdated.pop()
             self._entries.pop(key, None)
@@ -104,29 +111,30 @@ class State:
         return {key: entry for entries in self._entries.values() for key, entry in entries.items()}
 
     def _other_policies(self) -> list[str]:
+        """Return the cluster's API groups whose network policies the agent cannot evaluate."""
         return [] if self._ignore_other_policies else sorted(pods.OTHER_POLICY_GROUPS & self._objects[GROUPS].keys())
 
     def warnings(self) -> set[str]:
-        found = {
+        texts = {
             f"pod {key} has more labels than fit into its tags, so policy does not see {', '.join(pod.omitted)}: "
             "use fewer or shorter labels"
             for key, pod in self._objects[PODS].items()
             if pod.omitted
         }
         for key, pod in self._objects[PODS].items():
-            found |= {
+            texts |= {
                 f"pod {key}: {text}" for text in misplaced_labels(tuple((LABEL + label, "") for label in pod.labels))
             }
         if groups := self._other_policies():
-            found.add(
+            texts.add(
                 f"the cluster may have network policies of {', '.join(groups)}, which AppSwitch cannot evaluate, so "
                 "all pods stay on the pod network: if none applies to them, give the agent --ignore-other-policies"
             )
-        return found
+        return texts
 
 
 def messages(sent: Report, report: Report, lease: float) -> Iterator[ReportKubernetes]:
-    """The requests that turn `sent` into `report`; at least one. The last has the lease."""
+    """Yield the requests that turn `sent` into `report`. There is at least one, and the last carries the lease."""
     changes: dict[str, Any] = {}
     size = 0
     for section, new in report.items():

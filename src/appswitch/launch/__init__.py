@@ -1,6 +1,7 @@
-"""What `appswitch run` does to its own process before it becomes the program.
+"""Prepares the process of `appswitch run` before it executes the user's program.
 
-`namespace_setup` makes the network namespace, `host_files` the files that a program sees otherwise, `filter` the
-seccomp filter that has calls trapped; `confine` does all of it. Standard library only: each start waits for it.
-So modules on this path that have a NamedTuple do without postponed annotations, which it would compile one by one.
+`namespace_setup` creates the network namespace, `host_files` overrides /etc/hosts and /etc/resolv.conf, and `filter`
+builds the seccomp filter that traps network calls. `confine` applies them all. Every program start waits for these
+imports, so they use only the standard library. Modules with a NamedTuple also avoid postponed annotations, which
+NamedTuple would compile one by one.
 """

@@ -1,4 +1,7 @@
-"""The engine's addresses on a container's device, so that its program can bind them and finds them as its own."""
+"""Assigns the addresses that a container got from its engine (Docker, Podman) to the device in its own namespace.
+
+The container's program can then bind them, and sees them as its own.
+"""
 
 from __future__ import annotations
 
@@ -9,32 +12,34 @@ from collections.abc import Collection
 from appswitch.linux import netlink
 
 #: An address and its prefix length.
-Prefixed = tuple[str, int]
+AddressWithPrefix = tuple[str, int]
 
 
-def update(route: netlink.Requests, index: int, before: Collection[Prefixed], now: Collection[Prefixed]) -> None:
-    """Change them on the device with this index. Raises OSError."""
-    for address, prefix in before:
-        if (address, prefix) not in now:
-            _ask(route, netlink.delete_address_message(index, address, prefix))
-    for address, prefix in now:
-        if (address, prefix) not in before:
-            _ask(route, netlink.address_message(index, address, prefix=prefix))
+def update(
+    route: netlink.Requests, index: int, old: Collection[AddressWithPrefix], new: Collection[AddressWithPrefix]
+) -> None:
+    """Change the addresses of the device with this index from `old` to `new`. Raises OSError."""
+    for address, prefix in old:
+        if (address, prefix) not in new:
+            _apply(route, netlink.delete_address_message(index, address, prefix))
+    for address, prefix in new:
+        if (address, prefix) not in old:
+            _apply(route, netlink.address_message(index, address, prefix=prefix))
             if ":" in address:
-                _ask(route, netlink.local_route_message(index, address))
-    if any(":" not in address for address, _ in now):  # the route goes with a device's last address
-        _ask(route, netlink.default_route_message(index, socket.AF_INET))
+                _apply(route, netlink.local_route_message(index, address))
+    if any(":" not in address for address, _ in new):  # the kernel deletes the route with a device's last address
+        _apply(route, netlink.default_route_message(index, socket.AF_INET))
 
 
 def set_gateway(route: netlink.Requests, index: int, gateway: str) -> None:
-    """Show the engine's gateway: scripts find the host by it, and the kernel picks the default source address by it."""
+    """Set the engine's gateway. Scripts use it to find the host, and the kernel to pick the default source address."""
     route.ask(netlink.gateway_message(index, gateway))
 
 
-def _ask(route: netlink.Requests, message: netlink.Message) -> None:
+def _apply(route: netlink.Requests, message: netlink.Message) -> None:
     try:
         route.ask(message)
     except OSError as error:
-        # Done already; or the container has switched IPv6 off.
+        # The change was already made, or the container has disabled IPv6.
         if error.errno not in (errno.EEXIST, errno.EADDRNOTAVAIL, errno.EACCES, errno.EOPNOTSUPP):
             raise

@@ -1,7 +1,7 @@
-"""The seccomp filter of a program: which system calls are handed to the trap handler, which the kernel refuses itself.
+"""Builds a program's seccomp filter, which decides which system calls are trapped for the switch and which are refused.
 
-Everything not named here runs natively, at the cost of a filter that lets it pass: read, write, send, recv,
-close, dup, fork, poll, epoll_wait, sendfile and splice among them.
+All other calls run natively and pay only for passing the filter. They include read, write, send, recv, close, dup,
+fork, poll, epoll_wait, sendfile and splice.
 """
 
 from __future__ import annotations
@@ -52,7 +52,7 @@ from appswitch.linux.sockopt import (
     SO_ZEROCOPY,
 )
 
-#: Always trapped.
+#: The system calls that are always trapped.
 TRAPPED = (
     "connect",
     "accept",
@@ -64,10 +64,10 @@ TRAPPED = (
     "epoll_create",
     "epoll_create1",
 )
-#: Options of IP that only datagram programs use: native, so that a DNS query costs no trap.
+#: IP options that only datagram sockets use. They are not trapped, so that a DNS query costs no trap.
 NATIVE_IP = (IP_PKTINFO, IP_RECVERR)
 NATIVE_IPV6 = (IPV6_RECVERR, IPV6_RECVPKTINFO)
-#: SOL_SOCKET options that differ between a Unix end and TCP.
+#: SOL_SOCKET options that are trapped, because they differ between TCP and the Unix socket that may replace it.
 GET_SOCKET = (
     SO_SNDBUF,
     SO_RCVBUF,
@@ -91,8 +91,8 @@ GET_SOCKET = (
     SO_INQ,
     *SO_TIMESTAMPS,
     SO_RCVTIMEO_NEW,
-    SO_RCVTIMEO,  # of a listener: it has one of ours
-    SO_ERROR,  # before a program hears that an instance failed, the next one is tried
+    SO_RCVTIMEO,  # the switch sets its own timeout on a listener
+    SO_ERROR,  # the switch tries the next instance before the program sees a failure
 )
 SET_SOCKET = (
     SO_SNDBUF,
@@ -112,29 +112,29 @@ SET_SOCKET = (
     SO_INQ,
     *SO_TIMESTAMPS,
     *REUSEPORT_PROGRAMS,
-    # seldom set, and so asked of a socket at connect() only when they were:
+    # These are rarely set. Trapping them lets connect() read them only from sockets on which they were set.
     SO_REUSEADDR,
     SO_OOBINLINE,
     SO_PRIORITY,
     SO_RCVLOWAT,
     *SO_OF_ALL,
 )
-#: Interface ioctls (netdevice(7)), those of wireless ones (linux/wireless.h), and SIOCGSKNS, which would give away
-#: the host's network namespace.
+#: The range of trapped ioctls: those for interfaces (netdevice(7)) and wireless devices (linux/wireless.h), and
+#: SIOCGSKNS, which would expose the host's network namespace.
 IOCTL_FIRST, IOCTL_LAST = 0x890B, 0x8BFF
 MSG_FASTOPEN = 0x20000000
 CLONE_NEWNET = 0x40000000
 X32_BIT = 0x40000000
 _AF_ALG, _AF_PACKET = 38, 17
-#: AF_MAX, SOCK_MAX and IPPROTO_MAX; bits of a type that mean nothing.
-_FAMILIES, _TYPES, _PROTOCOLS = 46, 11, 263
-_NO_TYPE = 0xFFFFFFFF & ~(0xF | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+#: The kernel's limits for the arguments of socket(), and the bits of a socket type that have no meaning.
+_AF_MAX, _SOCK_MAX, _IPPROTO_MAX = 46, 11, 263
+_INVALID_TYPE_BITS = 0xFFFFFFFF & ~(0xF | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 
 
 def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> bytes:
-    """The filter for this machine's architecture, as an array of struct sock_filter.
+    """Return the filter for this machine's architecture, as an array of struct sock_filter.
 
-    `trap` is the verdict for a trapped call, unless `exceptions` has another under the call's name.
+    `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = FilterAssembler()
@@ -159,14 +159,17 @@ def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> by
         asm.label(f"trap-{verdict}")
         asm.ret(verdict)
     add_socket(asm)
-    _options(asm, "setsockopt", SET_SOCKET, verdicts["setsockopt"])
-    _options(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
+    _add_sockopt(asm, "setsockopt", SET_SOCKET, verdicts["setsockopt"])
+    _add_sockopt(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
     add_guards(asm, verdicts["ioctl"])
     return asm.assemble()
 
 
 def add_guards(asm: FilterAssembler, trap: int) -> None:
-    """The labels `ioctl`, `sendto`, `sendmsg`, `sendmmsg` and `setns`."""
+    """Emit the code that traps interface ioctls, and refuses TCP Fast Open and entering another network namespace.
+
+    It defines the labels `ioctl`, `sendto`, `sendmsg`, `sendmmsg` and `setns`.
+    """
     asm.label("ioctl")
     asm.load_arg(1)
     asm.jump_at_least(IOCTL_LAST + 1, yes="ioctl-native")
@@ -179,46 +182,47 @@ def add_guards(asm: FilterAssembler, trap: int) -> None:
         asm.label(name)
         asm.load_arg(argument)
         asm.jump_any_bit(MSG_FASTOPEN, yes=0, no=1)
-        asm.fail(errno.EOPNOTSUPP)  # what tcp_fastopen=0 gives: programs fall back to connect()
+        asm.fail(errno.EOPNOTSUPP)  # as with tcp_fastopen=0, so programs fall back to connect()
         asm.ret(ALLOW)
     asm.label("setns")
     asm.load_arg(1)
-    asm.jump_equal(0, yes="setns-no")
-    asm.jump_any_bit(CLONE_NEWNET, yes="setns-no")
+    asm.jump_equal(0, yes="setns-denied")
+    asm.jump_any_bit(CLONE_NEWNET, yes="setns-denied")
     asm.ret(ALLOW)
-    asm.label("setns-no")
+    asm.label("setns-denied")
     asm.fail(errno.EPERM)
 
 
 def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
-    """TCP and UDP only, Unix, netlink and crypto sockets; no raw, packet or host-wide families (AF_VSOCK …).
+    """Emit the label `socket`, which allows only TCP, UDP, Unix, netlink and crypto sockets.
 
-    `others`: the action for the sockets that are allowed, except TCP.
+    Raw and packet sockets and host-wide families such as AF_VSOCK fail. `others` is the verdict for the allowed sockets
+    other than TCP.
     """
     asm.label("socket")
-    # What no kernel makes gives the kernel's own errors, in its order.
+    # Invalid arguments fail with the same errors as in the kernel, checked in the same order.
     asm.load_arg(1)
-    asm.jump_any_bit(_NO_TYPE, yes="socket-odd")
+    asm.jump_any_bit(_INVALID_TYPE_BITS, yes="socket-invalid")
     asm.load_arg(0)
-    asm.jump_at_least(_FAMILIES, yes="socket-unknown")
+    asm.jump_at_least(_AF_MAX, yes="socket-unknown")
     asm.load_arg(1)
     asm.mask(0xF)
-    asm.jump_at_least(_TYPES, yes="socket-odd")
+    asm.jump_at_least(_SOCK_MAX, yes="socket-invalid")
     asm.load_arg(0)
     asm.jump_equal(socket.AF_INET, yes="inet")
     asm.jump_equal(socket.AF_INET6, yes="inet")
     for family in (socket.AF_UNIX, socket.AF_NETLINK, _AF_ALG):
         asm.jump_equal(family, yes="socket-other")
-    asm.jump_equal(_AF_PACKET, yes="socket-no")
+    asm.jump_equal(_AF_PACKET, yes="socket-denied")
     asm.label("socket-unknown")
     asm.fail(errno.EAFNOSUPPORT)
     asm.label("inet")
     asm.load_arg(2)
-    asm.jump_at_least(_PROTOCOLS, yes="socket-odd")
+    asm.jump_at_least(_IPPROTO_MAX, yes="socket-invalid")
     asm.load_arg(1)
     asm.mask(0xF)
     asm.jump_equal(socket.SOCK_DGRAM, yes="socket-other")
-    asm.jump_equal(socket.SOCK_RAW, yes="socket-no")
+    asm.jump_equal(socket.SOCK_RAW, yes="socket-denied")
     asm.jump_equal(socket.SOCK_STREAM, yes="stream")
     asm.fail(errno.ESOCKTNOSUPPORT)
     asm.label("stream")
@@ -226,9 +230,9 @@ def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
     asm.jump_equal(0, yes="socket-native")
     asm.jump_equal(socket.IPPROTO_TCP, yes="socket-native")
     asm.fail(errno.EPROTONOSUPPORT)  # MPTCP, SCTP, SMC: programs fall back to TCP
-    asm.label("socket-odd")
+    asm.label("socket-invalid")
     asm.fail(errno.EINVAL)
-    asm.label("socket-no")
+    asm.label("socket-denied")
     asm.fail(errno.EPERM)
     asm.label("socket-other")
     asm.ret(others)
@@ -236,7 +240,8 @@ def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
     asm.ret(ALLOW)
 
 
-def _options(asm: FilterAssembler, name: str, at_socket_level: tuple[int, ...], trap: int) -> None:
+def _add_sockopt(asm: FilterAssembler, name: str, at_socket_level: tuple[int, ...], trap: int) -> None:
+    """Emit the label `name` (getsockopt or setsockopt). It traps TCP options, most IP options and `at_socket_level`."""
     asm.label(name)
     asm.load_arg(1)
     asm.jump_equal(socket.SOL_SOCKET, yes=f"{name}-socket")
@@ -244,10 +249,10 @@ def _options(asm: FilterAssembler, name: str, at_socket_level: tuple[int, ...], 
     asm.jump_equal(socket.IPPROTO_IP, yes=f"{name}-ip")
     asm.jump_equal(socket.IPPROTO_IPV6, yes=f"{name}-ipv6")
     asm.ret(ALLOW)
-    for level, natives in (("ip", NATIVE_IP), ("ipv6", NATIVE_IPV6)):
+    for level, native_options in (("ip", NATIVE_IP), ("ipv6", NATIVE_IPV6)):
         asm.label(f"{name}-{level}")
         asm.load_arg(2)
-        for option in natives:
+        for option in native_options:
             asm.jump_equal(option, yes=f"{name}-native")
         asm.ret(trap)
     asm.label(f"{name}-socket")

@@ -1,6 +1,7 @@
-"""Files of the host's that a program sees otherwise: how to reach the resolver, and where the host's own name leads.
+"""Overrides /etc/resolv.conf and /etc/hosts for a program, with bind mounts in its own mount namespace.
 
-The kernel takes a cover away when the host replaces the file beneath it (rename(2)).
+The first points to the switch's resolver. The second maps the hostname to the program's virtual IP. The kernel removes
+such a mount when the host replaces the file beneath it (rename(2)), so the switch then calls `renew`.
 """
 
 from __future__ import annotations
@@ -13,93 +14,96 @@ from appswitch.linux import namespace
 RESOLV_CONF, HOSTS = "/etc/resolv.conf", "/etc/hosts"
 _OWN_HOSTS = "/hosts"
 
-Beneath = dict[str, tuple[int, int] | None]
+FileIds = dict[str, tuple[int, int] | None]
 
 
 def hosts(text: bytes, hostname: str, address: str) -> bytes:
-    """The host's file, hosts(5), but for the name `hostname`, which leads to `address`.
+    """Return the hosts(5) file `text` with `hostname` mapped to `address`.
 
-    With it goes its long form if that stands on the same line: `hostname --fqdn` says what it says on the host.
+    A fully qualified name on the same line moves with it, so that `hostname --fqdn` gives the same result as on the
+    host.
     """
-    name, low = hostname.lower().encode(), text.lower()
-    if not name or _is_same(name, b"localhost"):  # a host that nobody has named
+    name, lowercase = hostname.lower().encode(), text.lower()
+    if not name or _is_same_host(name, b"localhost"):  # the host has no name of its own
         return text
-    own: list[bytes] = []
+    own_names: list[bytes] = []
     parts: list[bytes] = []
-    done, at = 0, low.find(name)  # a file may have a hundred thousand lines: only those with the name are looked at
-    while at >= 0:
-        start, end = text.rfind(b"\n", 0, at) + 1, text.find(b"\n", at) + 1 or len(text)
-        words = text[start:end].partition(b"#")[0].split()
-        if name in (word.lower() for word in words[1:]):
-            mine = [word for word in words[1:] if _is_same(word.lower(), name)]
-            moved = set(mine)
-            rest = [word for word in words if word not in moved]
-            parts += [text[done:start], b"\t".join(rest) + b"\n" if len(rest) > 1 else b""]
-            own += mine
-            done = end
-        at = low.find(name, end)
-    parts.append(text[done:])
-    before = b"".join(parts)
-    own = own or [hostname.encode(), hostname.partition(".")[0].encode()]
-    line = b"\t".join([address.encode(), *dict.fromkeys(own)])
-    return before + b"\n" * (not before.endswith(b"\n") and before != b"") + line + b"\n"
+    # Search for the name instead of parsing every line, because a file may have a hundred thousand lines.
+    copied_to, position = 0, lowercase.find(name)
+    while position >= 0:
+        start, end = text.rfind(b"\n", 0, position) + 1, text.find(b"\n", position) + 1 or len(text)
+        fields = text[start:end].partition(b"#")[0].split()
+        if name in (field.lower() for field in fields[1:]):
+            matching = [field for field in fields[1:] if _is_same_host(field.lower(), name)]
+            moved = set(matching)
+            rest = [field for field in fields if field not in moved]
+            parts += [text[copied_to:start], b"\t".join(rest) + b"\n" if len(rest) > 1 else b""]
+            own_names += matching
+            copied_to = end
+        position = lowercase.find(name, end)
+    parts.append(text[copied_to:])
+    other_lines = b"".join(parts)
+    own_names = own_names or [hostname.encode(), hostname.partition(".")[0].encode()]
+    line = b"\t".join([address.encode(), *dict.fromkeys(own_names)])
+    return other_lines + b"\n" * (not other_lines.endswith(b"\n") and other_lines != b"") + line + b"\n"
 
 
-def _is_same(one: bytes, other: bytes) -> bool:
-    """Whether one is the other, or its long form."""
-    return one == other or one.startswith(other + b".") or other.startswith(one + b".")
+def _is_same_host(name: bytes, other: bytes) -> bool:
+    """Return whether the names are equal, or one is a qualified form of the other."""
+    return name == other or name.startswith(other + b".") or other.startswith(name + b".")
 
 
-def begin(resolv_conf: str, aside: str, hostname: str, address: str) -> None:
-    """Cover both files in this process's mount namespace, as far as the host has them.
+def install(resolv_conf: str, private_dir: str, hostname: str, address: str) -> None:
+    """Mount over both files in this process's mount namespace, if the host has them.
 
-    `aside`: a directory that nobody looks for there; what the program alone has lies over it.
+    `private_dir` is a directory that the program does not need. A tmpfs for its own files is mounted over it.
     """
-    found = beneath()
+    host_ids = file_ids()
     try:
-        namespace.mount_tmpfs(aside)
-        _write(aside + _OWN_HOSTS, hosts(read_hosts(), hostname, address))
-    except OSError:  # no room: its name leads where it leads on the host
-        found[HOSTS] = None
-    _lay(resolv_conf, aside, found)
+        namespace.mount_tmpfs(private_dir)
+        _write(private_dir + _OWN_HOSTS, hosts(read_hosts(), hostname, address))
+    except OSError:  # without space for the file, the hostname resolves as on the host
+        host_ids[HOSTS] = None
+    _mount_overrides(resolv_conf, private_dir, host_ids)
 
 
-def renew(resolv_conf: str, aside: str, text: bytes, found: Beneath, owner: int) -> None:
-    """The same for a program that runs, as this process has entered its mount namespace; `text`: of its /etc/hosts.
+def renew(resolv_conf: str, private_dir: str, text: bytes, host_ids: FileIds, owner: int) -> None:
+    """Restore the mounts of a running program, whose mount namespace this process has entered.
 
-    Only what is the host's file is covered, not what a sandbox has made of it. `owner`: the program's user.
+    `text` is its new /etc/hosts and `owner` its user. Only files that match `host_ids` are mounted over, so that the
+    mounts of a sandbox stay in place.
     """
-    if os.path.exists(aside + _OWN_HOSTS):  # else this namespace is none that `begin` has made, nor a copy
-        _write(aside + _OWN_HOSTS, text, owner)
-        _lay(resolv_conf, aside, found)
+    if os.path.exists(private_dir + _OWN_HOSTS):  # otherwise this namespace does not descend from `install`
+        _write(private_dir + _OWN_HOSTS, text, owner)
+        _mount_overrides(resolv_conf, private_dir, host_ids)
 
 
-def give(aside: str, owner: int) -> None:
-    """For a program that gives up root only after `begin`. Raises OSError."""
-    os.chown(aside + _OWN_HOSTS, owner, -1)
+def set_owner(private_dir: str, owner: int) -> None:
+    """Give the program's hosts file to its user, for a program that drops root after `install`. Raises OSError."""
+    os.chown(private_dir + _OWN_HOSTS, owner, -1)
 
 
-def beneath() -> Beneath:
-    """Which files the host has there now: device and inode."""
-    return {path: _identity(path) for path in (RESOLV_CONF, HOSTS)}
+def file_ids() -> FileIds:
+    """Return the device and inode that each of the two files has now, or None for a missing one."""
+    return {path: _file_id(path) for path in (RESOLV_CONF, HOSTS)}
 
 
-def _identity(path: str) -> tuple[int, int] | None:
+def _file_id(path: str) -> tuple[int, int] | None:
     try:
-        found = os.lstat(path)
+        status = os.lstat(path)
     except OSError:
         return None
-    return found.st_dev, found.st_ino
+    return status.st_dev, status.st_ino
 
 
-def _lay(resolv_conf: str, aside: str, found: Beneath) -> None:
-    for target, source in ((RESOLV_CONF, resolv_conf), (HOSTS, aside + _OWN_HOSTS)):
-        if found[target] is not None and _identity(target) == found[target]:
+def _mount_overrides(resolv_conf: str, private_dir: str, host_ids: FileIds) -> None:
+    for target, source in ((RESOLV_CONF, resolv_conf), (HOSTS, private_dir + _OWN_HOSTS)):
+        if host_ids[target] is not None and _file_id(target) == host_ids[target]:
             namespace.mount_over(target, source)
 
 
 def read_hosts() -> bytes:
-    """The host's file; empty if it has none."""
+    """Return the contents of /etc/hosts, or nothing if it cannot be read."""
     try:
         with open(HOSTS, "rb") as file:
             return file.read()
@@ -108,9 +112,9 @@ def read_hosts() -> bytes:
 
 
 def _write(path: str, text: bytes, owner: int | None = None) -> None:
-    """Make the file, or give it other contents while it is read: it gets no shorter, empty lines fill the rest.
+    """Create the file, or overwrite it in place. It is padded with newlines and never shrinks, as it may have readers.
 
-    Raises PermissionError unless it is `owner`'s: a program can put a link to any file there.
+    Raises PermissionError if `owner` is given and does not own it, because a program can put a link to any file there.
     """
     fd = os.open(path, os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK | (os.O_CREAT if owner is None else 0), 0o644)
     try:

@@ -1,6 +1,7 @@
-"""Prepares this process for the kernel generator: it keeps the host's network namespace, in a new control group.
+"""Prepares this process for the kernel generator, which handles TCP with BPF hooks on a control group.
 
-The private namespace is made all the same. The worker creates all sockets there that are not TCP.
+The process stays in the host's network namespace and enters a new control group. A private namespace is still created,
+because the worker opens all sockets other than TCP there.
 """
 
 from __future__ import annotations
@@ -13,35 +14,36 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from appswitch.launch import confine, filter, host_files, namespace_setup
 from appswitch.launch.confine import Handover, LaunchError
-from appswitch.launch.namespace_setup import Plan
+from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp, sock_diag
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 
-#: glibc asks the host's resolvers through sockets here, and they do not know our names. connect() is not trapped.
-_RESOLVERS = ("/var/run/nscd", "/run/systemd/resolve")
+#: glibc reaches the host's resolvers through sockets in these directories. Those resolvers do not know our names and
+#: connect() is not trapped, so the directories are hidden.
+_RESOLVER_DIRECTORIES = ("/var/run/nscd", "/run/systemd/resolve")
 _OTHER_GENERATOR = "or leave --generator kernel out"
 
 
 @contextmanager
-def confined(plan: Plan, uid: int) -> Iterator[Handover]:
-    """As `confine.confine`, for root. `uid`: the user that it becomes afterwards. Raises LaunchError.
+def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
+    """Confine this process like `confine.confine`, but for the kernel generator. It must be root. Raises LaunchError.
 
-    The group is removed if the block ends without an exec.
+    `uid` is the user that it switches to afterwards. The control group is removed if the block ends without an exec.
     """
     if namespace.sysctl("net.ipv6.bindv6only") == "1":
         raise LaunchError(f"the kernel generator needs net.ipv6.bindv6only=0: set that, {_OTHER_GENERATOR}")
     with ExitStack() as stack:
         try:
             with open("/proc/self/ns/net", "rb") as host:
-                around = namespace_setup.build(plan)
+                program_namespace = namespace_setup.build(plan)
                 diags = [sock_diag.open_socket().detach() for _ in range(3)]
-                private = procfs.network_namespace(os.getpid())
+                namespace_inode = procfs.network_namespace(os.getpid())
                 _pin_namespace(plan.aside)
                 libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
             with suppress(FileNotFoundError):
-                host_files.give(plan.aside, uid)
-            for directory in _RESOLVERS:
+                host_files.set_owner(plan.aside, uid)
+            for directory in _RESOLVER_DIRECTORIES:
                 with suppress(FileNotFoundError):
                     namespace.mount_tmpfs(directory)
         except namespace_setup.SetupError as error:
@@ -50,7 +52,7 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
             remedy = namespace_setup.remedy(error, "run it as the host's root")
             raise LaunchError(f"the program cannot be confined ({error.strerror}): {remedy}") from None
         try:
-            group = stack.enter_context(program_cgroup.entered(private, plan.addresses[0]))
+            group = stack.enter_context(program_cgroup.entered(namespace_inode, plan.addresses[0]))
             fallback = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK).detach()
         except OSError as error:
             raise LaunchError(
@@ -63,19 +65,22 @@ def confined(plan: Plan, uid: int) -> Iterator[Handover]:
             raise LaunchError(
                 f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR[3:]}"
             ) from None
-        handover = confine.handover(listener, around, diags)
+        handover = confine.handover(listener, program_namespace, diags)
         counts = handover.counts | {"cgroup": 1, "fallback": 1}
         yield handover._replace(fds=[*handover.fds, group, fallback], counts=counts)
 
 
-def _pin_namespace(aside: str) -> None:
-    """Make it last as long as the program, even without a switch: its number must not pass to another program."""
-    os.close(os.open(f"{aside}/net", os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
-    namespace.mount_over(f"{aside}/net", "/proc/self/ns/net")
+def _pin_namespace(private_dir: str) -> None:
+    """Keep the namespace alive as long as the program, even without a switch, so that its inode is not reused."""
+    os.close(os.open(f"{private_dir}/net", os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600))
+    namespace.mount_over(f"{private_dir}/net", "/proc/self/ns/net")
 
 
 def build_filter() -> bytes:
-    """Traps bind(), listen(), interface ioctls, and socket() for all but TCP. It refuses what `filter.build` does."""
+    """Return a filter that traps bind(), listen(), interface ioctls, and socket() for everything but TCP.
+
+    It refuses the same calls as `filter.build`.
+    """
     asm = FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="refuse")

@@ -1,6 +1,7 @@
-"""The compiled launcher (native/launcher/): whether this installation has one, and which build fits this code.
+"""Locates the compiled launcher (native/launcher/), and checks that its build matches this code.
 
-It is the interpreter of the `appswitch` script, whose first line is `#!LAUNCHER PYTHON`.
+The launcher handles the common cases of `appswitch run` in C. It is the interpreter of the `appswitch` script, whose
+first line is `#!LAUNCHER PYTHON`.
 """
 
 from __future__ import annotations
@@ -13,22 +14,22 @@ from appswitch import __version__
 from appswitch.linux import apparmor, features
 
 NAME = "appswitch-launcher"
-#: In a checkout.
+#: The launcher's sources, which exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native/launcher"
-#: Raise the number when the launcher's requests or their replies change.
-_RELEASE = f"{__version__}/1/"
+#: Increment the number when the launcher's requests or their replies change.
+_BUILD_ID_PREFIX = f"{__version__}/1/"
 
 
 def build_id() -> str:
-    """What a launcher's build id must begin with. In a checkout it is the whole id, which covers the sources."""
+    """Return the required prefix of a launcher's build ID. In a checkout this is the whole ID, with a source hash."""
     sources = sorted(SOURCES.glob("*.[ch]"))
     if not sources:
-        return _RELEASE
+        return _BUILD_ID_PREFIX
     try:
         text = b"".join(path.read_bytes() for path in (*sources, SOURCES.parent / "container/confine.h"))
     except OSError:
-        return f"{_RELEASE}unreadable"
-    return f"{_RELEASE}{zlib.crc32(text):08x}"
+        return f"{_BUILD_ID_PREFIX}unreadable"
+    return f"{_BUILD_ID_PREFIX}{zlib.crc32(text):08x}"
 
 
 def is_current(program: Path) -> bool:
@@ -39,7 +40,7 @@ def is_current(program: Path) -> bool:
 
 
 def of_script(script: Path) -> Path | None:
-    """The launcher that a script's first line names."""
+    """Return the launcher that a script's first line names, or None."""
     try:
         with script.open("rb") as file:
             interpreter = Path(os.fsdecode(file.readline(4096).removeprefix(b"#!").partition(b" ")[0]))
@@ -53,7 +54,7 @@ def installed() -> Path | None:
 
 
 def why_not() -> str | None:
-    """Why Python starts all programs, and what to do about it; None if the launcher is used."""
+    """Return why the launcher is not used and how to fix that, or None if it is used."""
     if os.environ.get(features.ENVIRONMENT):
         return f"{features.ENVIRONMENT} is set"
     program = installed()

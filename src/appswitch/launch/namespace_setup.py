@@ -1,8 +1,10 @@
-"""The network namespace in which a program finds itself, made by its own process just before exec.
+"""Creates a program's namespaces. The program's own process does this just before exec.
 
-A network namespace with loopback, the virtual addresses and one point-to-point device whose other end is the
-relay's; and a mount namespace in which the host's resolv.conf is covered, and the host's own name leads to
-the program. The host stays as it is. native/launcher/namespaces.c makes the same.
+The network namespace has loopback, the program's virtual addresses, and one point-to-point device that leads to the
+switch's UDP relay. The mount namespace overrides resolv.conf and maps the hostname to the program. The host is not
+changed. native/launcher/namespaces.c does the same in C.
+
+An acceptor is a TCP listener in the namespace, which the switch uses to create connected socket pairs there.
 """
 
 import errno
@@ -18,36 +20,36 @@ from appswitch.linux import device, device_settings, namespace, netlink, rules
 DEVICE = "as0"
 """Name of the point-to-point device in the program's namespace."""
 ENGINE_DEVICE = "eth0"
-"""Its name where it stands for an engine's; DEVICE is its alternative name then."""
+"""The device's name when it imitates a container engine's device. DEVICE is then its alternative name."""
 
 ACCEPTOR_PORT = 1
-"""TCP port of the acceptors: one that no program serves (tcpmux), so that no bind() meets it."""
+"""The TCP port of the acceptors. No program serves it (tcpmux), so no bind() conflicts with it."""
 MAPPED_LOOPBACK = "::ffff:127.0.0.2"
-"""Where clients of IPv4 are accepted for servers that listen on IPv6."""
+"""The address at which IPv4 clients are accepted for servers that listen on IPv6."""
 
 _BACKLOG = 128
 _LOOPBACK_INDEX = 1
 _DNS_PORT = 53
 _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
 _DOCKER_DNS = "127.0.0.11"
-# What the host may have tuned, programs meet, and a new network namespace does not take over.
-_TAKEN_OVER = ("net/unix/max_dgram_qlen", "net/ipv4/ip_local_port_range")
+# Sysctls that affect programs and that the host may have tuned, but that a new namespace does not inherit.
+_INHERITED_SYSCTLS = ("net/unix/max_dgram_qlen", "net/ipv4/ip_local_port_range")
 _RP_FILTER = "net/ipv4/conf/all/rp_filter"
-# With no virtual IPv6 address, queries to IPv6 resolvers need a source to which answers can come back. It is
-# a deprecated one, so that getaddrinfo(3) does not take IPv6 for the better way to anywhere.
+# Without a virtual IPv6 address, queries to IPv6 resolvers need a source address that replies can reach. It is marked
+# deprecated, so that getaddrinfo(3) does not prefer IPv6.
 _LINK_LOCAL = "fe80::1"
-# As model.address.is_multicast has it: multicast and the broadcast address; multicast of IPv6.
-_GROUPS4, _GROUPS6 = (("224.0.0.0", 4), ("255.255.255.255", 32)), "ff00::"
-# Bytes of one packet on loopback: the most that it takes, eight times as much as the kernel begins with.
-_LARGE = 524280
+# The IPv4 multicast and broadcast prefixes, and the IPv6 multicast prefix, as in model.address.is_multicast.
+_MULTICAST_V4, _MULTICAST_V6 = (("224.0.0.0", 4), ("255.255.255.255", 32)), "ff00::"
+# The largest packet that loopback supports, in bytes. It is eight times the kernel's default.
+_MAX_LOOPBACK_PACKET = 524280
 _NO_REMEDY = "AppSwitch does not know why; report it with the output of `uname -a`"
 
 
-class Plan(NamedTuple):
-    """What to make."""
+class NamespacePlan(NamedTuple):
+    """The settings of a program's namespaces."""
 
     user: bool
-    """Put a user namespace around it: for a process without CAP_SYS_ADMIN."""
+    """Whether to create a user namespace too, which a process without CAP_SYS_ADMIN needs."""
     addresses: list[str]
     """The program's virtual addresses, IPv4 and IPv6."""
     nameserver: str
@@ -55,29 +57,29 @@ class Plan(NamedTuple):
     resolv_conf: str
     """Path of the file that the program is to see as /etc/resolv.conf."""
     aside: str = ""
-    """A directory that the program has no use for: its own files lie over it. Empty: it has none."""
+    """A directory that the program does not need, over which its private files are mounted. It may be empty."""
     source4: str = ""
-    """What IPv4 peers take for its address, if it has an IPv6 one alone."""
+    """The address that IPv4 peers see, if the program has only an IPv6 address."""
     hostname: str = ""
-    """Its own; empty: the host's."""
-    engine: Sequence[engine_addresses.Prefixed] | None = None
-    """Of a container: the addresses that its engine has given it."""
+    """The program's own hostname, or "" to keep the host's."""
+    engine: Sequence[engine_addresses.AddressWithPrefix] | None = None
+    """The addresses that a container got from its engine. None if the program is not a container."""
     owns_port_53: bool = False
-    """The switch answers DNS only at Docker's address on its loopback."""
+    """Whether the program serves DNS itself. On its loopback, the switch then answers only at Docker's address."""
     as_engine: bool = False
     """Show the network as the engine does: the device is ENGINE_DEVICE, and lists only the engine's addresses."""
     gateway: str = ""
-    """The engine's, of IPv4. It is shown with `as_engine`."""
+    """The engine's IPv4 gateway. It is used only with `as_engine`."""
 
 
 class ProgramNamespace(NamedTuple):
-    """What was made and the switch must have. All descriptors are non-blocking and close-on-exec."""
+    """The descriptors in a new namespace that the switch needs. All are non-blocking and close-on-exec."""
 
     device_kind: str
-    """For device.read_packet and device.write_packet, as is `device_fd`."""
+    """The device's type. Pass it with `device_fd` to device.read_packet and device.write_packet."""
     device_fd: int
     device_ifindex: int
-    """Of the program's end, in its namespace."""
+    """The interface index of the device in the program's namespace."""
     acceptor_v4: int
     """Listens for TCP on the program's 127.0.0.1, port ACCEPTOR_PORT."""
     acceptor_v6: int
@@ -87,46 +89,46 @@ class ProgramNamespace(NamedTuple):
     dns: list[int]
     """UDP sockets on the program's loopback addresses, port 53."""
     route: list[int]
-    """A NETLINK_ROUTE socket of the namespace, for `linux.rules` to be set by; none where they would lead nowhere."""
+    """A NETLINK_ROUTE socket in the namespace, for `linux.rules`. Empty if the routes for those rules are missing."""
 
 
 class SetupError(OSError):
-    """A step failed; `str` of it is one sentence that says which, why, and what to do."""
+    """A setup step failed. The message names the step, the cause and the remedy in one sentence."""
 
     def __str__(self) -> str:
         return str(self.args[-1])
 
 
-def build(plan: Plan) -> ProgramNamespace:
-    """Make the namespaces of `plan` around this process, which must have one thread only.
+def build(plan: NamespacePlan) -> ProgramNamespace:
+    """Move this process, which must be single-threaded, into new namespaces that follow `plan`.
 
-    SetupError when a step fails; the process may be in the new namespaces by then: it should say so
-    and exit.
+    Raises SetupError if a step fails. The process may already be in the new namespaces, so it should report that and
+    exit.
     """
     if plan.nameserver in plan.addresses:
         reason = f"{plan.nameserver} is the address of AppSwitch's resolver: choose another one"
         raise SetupError(errno.EADDRINUSE, reason)
-    host_values = [(name, _read_sysctl(name)) for name in _TAKEN_OVER]
+    host_values = [(name, _read_sysctl(name)) for name in _INHERITED_SYSCTLS]
     try:
         namespace.enter(user=plan.user)
     except namespace.NamespaceError as error:
         raise SetupError(error.errno, str(error)) from None
     for name, value in host_values:
         _write_sysctl(name, value, needed=False)
-    made = furnish(plan)
+    program_namespace = populate(plan)
     if plan.hostname:
         with _Step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
             namespace.set_hostname(plan.hostname)
     with _Step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
-        host_files.begin(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
-    return made
+        host_files.install(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
+    return program_namespace
 
 
-def furnish(plan: Plan) -> ProgramNamespace:
-    """Give the empty network namespace that this process is in its devices, addresses and sockets. SetupError."""
+def populate(plan: NamespacePlan) -> ProgramNamespace:
+    """Create the devices, addresses and sockets in the current, empty network namespace. Raises SetupError."""
     with _Step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
         try:
-            _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root may anyway
+            _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root needs no setting
         except OSError:  # /proc/sys is read-only
             namespace.keep_bind_capability()
     with _Step("create a network device", "check that this kernel has the tun or veth module"):
@@ -153,10 +155,10 @@ def furnish(plan: Plan) -> ProgramNamespace:
             if plan.as_engine:
                 route.ask(netlink.alternative_name_message(end.ifindex, DEVICE))
             if ipv6:
-                _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0", needed=False)  # else it would ask for a router
+                _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0", needed=False)  # do not send router solicitations
             _connect_device(route, end.ifindex, plan, ipv6=ipv6)
             engine = [address for address, _ in plan.engine or () if ":" not in address]
-            routes = _let_out(route, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
+            routes = _add_hairpin_routes(route, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
     with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
         if plan.engine is not None:
@@ -165,10 +167,10 @@ def furnish(plan: Plan) -> ProgramNamespace:
     return ProgramNamespace(end.kind, end.fd, end.ifindex, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 
 
-def netlink_requests(plan: Plan, index: int) -> bytes:
-    """All that `furnish` asks of rtnetlink for the device with this index, with IPv6 and without an engine.
+def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
+    """Return the rtnetlink requests of `populate` as one datagram, for a program with IPv6 that is not a container.
 
-    The compiled launcher sends this datagram, and leaves the start to Python if the kernel refuses any part.
+    The compiled launcher sends this datagram, and falls back to Python if the kernel refuses any part.
     """
     batch = netlink.Batch()
     device.bring_up(batch, index)
@@ -176,66 +178,66 @@ def netlink_requests(plan: Plan, index: int) -> bytes:
     for address in plan.addresses:
         batch.ask(*_address_messages(_LOOPBACK_INDEX, address))
     _connect_device(batch, index, plan, ipv6=True)
-    batch.ask(*_let_out_messages(index, plan.addresses))
+    batch.ask(*_hairpin_messages(index, plan.addresses))
     return netlink.datagram(batch.messages)
 
 
 def source4(address: str) -> str:
-    """Of an IPv6 address, the IPv4 one that IPv4 peers see in its place."""
+    """Return the address that IPv4 peers see instead of this IPv6 address, or "" for an IPv4 address."""
     if ":" not in address:
         return ""
-    from appswitch.model.address import pack, unpack  # here, for most programs have an IPv4 address
+    from appswitch.model.address import pack, unpack  # imported late, because most programs have an IPv4 address
     from appswitch.model.identity import link_local
 
     return unpack(link_local(pack(address)))
 
 
 def remedy(error: OSError, otherwise: str) -> str:
-    """What to do about it: have more descriptors if they ran out, else what is likely to help where it happened."""
+    """Return the advice for an error: a higher limit if descriptors ran out, or else `otherwise`."""
     return "raise the limit of open files (`ulimit -n`)" if error.errno == errno.EMFILE else otherwise
 
 
 class _Step:
-    """Turns an OSError inside it into a SetupError that names the step and the remedy."""
+    """A context manager that turns an OSError into a SetupError that names the step and the remedy."""
 
-    def __init__(self, what: str, remedy: str) -> None:
-        self._what, self._remedy = what, remedy
+    def __init__(self, action: str, remedy: str) -> None:
+        self._action, self._remedy = action, remedy
 
     def __enter__(self) -> None:
         pass
 
     def __exit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
         if isinstance(error, OSError):
-            reason, helps = error.strerror or str(error), remedy(error, self._remedy)
-            raise SetupError(error.errno, f"cannot {self._what} ({reason}): {helps}") from None
+            reason, advice = error.strerror or str(error), remedy(error, self._remedy)
+            raise SetupError(error.errno, f"cannot {self._action} ({reason}): {advice}") from None
 
 
 def _bring_up_loopback(route: netlink.Requests, index: int) -> None:
     route.ask(netlink.link_message(index, up=True))
-    with suppress(OSError):  # a kernel that knows no such packets
-        route.ask(netlink.large_packets_message(index, _LARGE))
+    with suppress(OSError):  # older kernels do not support such large packets
+        route.ask(netlink.large_packets_message(index, _MAX_LOOPBACK_PACKET))
 
 
-def _connect_device(route: netlink.Requests, index: int, plan: Plan, *, ipv6: bool) -> None:
-    """Send through the device whatever is not local.
+def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *, ipv6: bool) -> None:
+    """Route all traffic that is not local through the device.
 
-    It has the program's addresses, too: who looks for his own passes loopback over, and getaddrinfo(3) with
-    AI_ADDRCONFIG finds no IPv4 addresses for who has none.
+    The device gets the program's addresses too, because programs skip loopback when they look for their own address,
+    and getaddrinfo(3) with AI_ADDRCONFIG returns no IPv4 results without one.
     """
     engine = [(address, prefix) for address, prefix in plan.engine or () if ipv6 or ":" not in address]
     addresses = [address for address, _ in engine] if plan.as_engine else plan.addresses
     source = next((address for address in addresses if ":" not in address), "")
     if not source:
-        # With no other IPv4 address loopback's own must do; by this the kernel lets it cross the device.
+        # Without another IPv4 address, use loopback's. route_localnet lets it cross the device.
         source = "127.0.0.1"
         route.ask(device_settings.ipv4_message(index, route_localnet=1))
     if plan.as_engine:
         engine_addresses.update(route, index, (), engine)
         if plan.gateway:
             engine_addresses.set_gateway(route, index, plan.gateway)
-    # A group is nobody's here: to send to one fails at once, ENETUNREACH, as on a host without a way for it.
+    # Multicast and broadcast are unsupported. Sending fails immediately with ENETUNREACH, as on a host with no route.
     messages = [
-        *(netlink.no_route_message(socket.AF_INET, *group) for group in _GROUPS4),
+        *(netlink.no_route_message(socket.AF_INET, *group) for group in _MULTICAST_V4),
     ]
     if not plan.as_engine:
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
@@ -246,19 +248,22 @@ def _connect_device(route: netlink.Requests, index: int, plan: Plan, *, ipv6: bo
             source = _LINK_LOCAL
             messages += _address_messages(index, source, deprecated=True)
         messages.append(netlink.default_route_message(index, socket.AF_INET6, source))
-        messages.append(netlink.no_route_message(socket.AF_INET6, _GROUPS6, 8))
+        messages.append(netlink.no_route_message(socket.AF_INET6, _MULTICAST_V6, 8))
     route.ask(*messages)
     if not plan.as_engine:
         engine_addresses.update(route, index, (), engine)
     if ipv6:
-        with suppress(OSError):  # there is none on a kernel without multicast
+        with suppress(OSError):  # a kernel without multicast has no such route
             route.ask(netlink.no_multicast_message(index))
 
 
-def _let_out(route: netlink.RouteSocket, index: int, addresses: list[str]) -> list[int]:
-    """Prepare the way by which datagrams to the program's own addresses can leave, and come from outside."""
+def _add_hairpin_routes(route: netlink.RouteSocket, index: int, addresses: list[str]) -> list[int]:
+    """Add routes that let datagrams to the program's own addresses leave through the device, and arrive through it.
+
+    Return a list with a netlink socket for `linux.rules`, or an empty list if the routes cannot be added.
+    """
     try:
-        route.ask(*_let_out_messages(index, addresses))
+        route.ask(*_hairpin_messages(index, addresses))
         # Netlink cannot set this one. Only strict filtering (1) drops those datagrams.
         _write_sysctl(_RP_FILTER, "0", needed=_read_sysctl(_RP_FILTER).strip() == "1")
     except OSError:
@@ -266,7 +271,7 @@ def _let_out(route: netlink.RouteSocket, index: int, addresses: list[str]) -> li
     return [netlink.RouteSocket().detach()]
 
 
-def _let_out_messages(index: int, addresses: list[str]) -> list[netlink.Message]:
+def _hairpin_messages(index: int, addresses: list[str]) -> list[netlink.Message]:
     settings = device_settings.ipv4_message(index, route_localnet=1, accept_local=1, rp_filter=0)
     return [settings, *rules.routes(index, ["127.0.0.1", *addresses])]
 
@@ -279,10 +284,11 @@ def _address_messages(index: int, address: str, *, deprecated: bool = False) -> 
 
 
 def _acceptor_v6(address: str) -> int:
+    """Open an IPv6 acceptor on this address. Return -1 if IPv6 is disabled."""
     try:
         return _bound_socket(address, ACCEPTOR_PORT, socket.SOCK_STREAM)
     except OSError as error:
-        # How IPv6 shows that it was switched off, at boot and by net.ipv6.conf.*.disable_ipv6.
+        # These errors mean that IPv6 was disabled, at boot or by net.ipv6.conf.*.disable_ipv6.
         if error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
             return -1
         raise
@@ -294,7 +300,7 @@ def _bound_socket(address: str, port: int, kind: int) -> int:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, address != MAPPED_LOOPBACK)
         if kind == socket.SOCK_DGRAM:
-            # By this a program that serves DNS itself, and sets the option too, may still bind 0.0.0.0.
+            # This lets a program that serves DNS itself bind 0.0.0.0, if it sets the option too.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         sock.bind((address, port))
         if kind == socket.SOCK_STREAM:
@@ -311,7 +317,7 @@ def _read_sysctl(name: str) -> str:
 
 
 def _write_sysctl(name: str, value: str, *, needed: bool = True) -> None:
-    """/proc/sys/net shows the network namespace of whoever opens it."""
+    """Write a sysctl of the current network namespace. Errors are ignored unless it is `needed`."""
     try:
         fd = os.open("/proc/sys/" + name, os.O_WRONLY | os.O_CLOEXEC)
         try:

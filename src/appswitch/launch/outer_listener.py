@@ -1,6 +1,7 @@
-"""Finds out by trial whether this process is under another's seccomp listener, and which of our calls that takes.
+"""Probes whether this process already has another supervisor's seccomp listener, and which of our calls it intercepts.
 
-WSL2 installs such a listener for mirrored networking; so do Sysbox, and LXD for intercepted calls.
+WSL2 installs such a listener for mirrored networking, and Sysbox and LXD do for the calls that they emulate. The kernel
+allows only one listener, so `appswitch run` must then use ptrace.
 """
 
 from __future__ import annotations
@@ -22,38 +23,41 @@ _PR_GET_SECCOMP = 21
 _TIMEOUT = 5
 #: Socket options have smaller numbers than this.
 _MAX_OPTION = 128
-_NONE = "none"
+_NO_LISTENER = "none"
 _CALLS = [name for name in (*filter.TRAPPED, "setsockopt", "getsockopt", "ioctl") if name in NUMBERS]
 
 
 def find() -> frozenset[str] | None:
-    """The names of the trapped calls that the listener takes; None if there is no listener.
+    """Return the names of our trapped calls that the outer listener intercepts, or None if there is no listener.
 
-    Raises OSError if the trial cannot be made or does not end.
+    Raises OSError if the probe cannot run or does not finish.
     """
     if libc.libc.prctl(_PR_GET_SECCOMP, 0, 0, 0, 0) <= 0:
         return None
-    read, write = os.pipe()
-    with open(read, encoding="ascii") as pipe:
+    read_fd, write_fd = os.pipe()
+    with open(read_fd, encoding="ascii") as pipe:
         try:
-            if not (child := os.fork()):  # a filter cannot be removed again
+            if not (child := os.fork()):  # probe in a child, because a filter cannot be removed
                 try:
                     signal.signal(signal.SIGALRM, signal.SIG_DFL)
                     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
-                    os.write(write, f"{' '.join(_taken()) if _exists() else _NONE}\n".encode())
+                    os.write(
+                        write_fd, f"{' '.join(_intercepted_calls()) if _listener_exists() else _NO_LISTENER}\n".encode()
+                    )
                 finally:
                     os._exit(0)
         finally:
-            os.close(write)
+            os.close(write_fd)
         report = pipe.read()
     with suppress(ChildProcessError):  # the caller ignores SIGCHLD
         os.waitpid(child, 0)
     if not report:
         raise OSError(errno.ETIMEDOUT, "the trial was killed, or got no answer")
-    return None if report.strip() == _NONE else frozenset(report.split())
+    return None if report.strip() == _NO_LISTENER else frozenset(report.split())
 
 
-def _exists() -> bool:
+def _listener_exists() -> bool:
+    """Return whether an outer listener exists, by trying to install our own."""
     asm = classic.FilterAssembler()
     asm.ret(classic.ALLOW)
     try:
@@ -65,18 +69,26 @@ def _exists() -> bool:
     return False
 
 
-def _taken() -> list[str]:
-    """A verdict that nobody serves fails a call with ENOSYS, unless an outer filter has a stronger one.
+def _intercepted_calls() -> list[str]:
+    """Return the calls that the outer listener intercepts.
 
-    Only a listener's is stronger than TRACE, and yet no stronger than our NOTIFY. Outer denials thus stay in force.
+    A TRACE or NOTIFY verdict that no process serves fails a call with ENOSYS, unless an outer filter has a stronger
+    verdict. Only a listener's is stronger than TRACE but not stronger than our NOTIFY. Outer denials thus stay in
+    force.
     """
-    _give_verdict(classic.TRACE)
-    outranked = [(name, arguments) for name in _CALLS for arguments in _samples(name) if not _is_ours(name, arguments)]
-    _give_verdict(classic.NOTIFY)
-    return sorted({name for name, arguments in outranked if _is_ours(name, arguments)})
+    _install_verdict(classic.TRACE)
+    outranked = [
+        (name, arguments)
+        for name in _CALLS
+        for arguments in _sample_arguments(name)
+        if not _our_verdict_wins(name, arguments)
+    ]
+    _install_verdict(classic.NOTIFY)
+    return sorted({name for name, arguments in outranked if _our_verdict_wins(name, arguments)})
 
 
-def _give_verdict(action: int) -> None:
+def _install_verdict(action: int) -> None:
+    """Install a filter that returns this verdict for all calls that we trap."""
     asm = classic.FilterAssembler()
     asm.load_nr()
     for name in _CALLS:
@@ -87,8 +99,8 @@ def _give_verdict(action: int) -> None:
     seccomp.install(asm.assemble(), listener=False)
 
 
-def _samples(name: str) -> Iterator[tuple[int, int]]:
-    """Values for the second and third argument, because a filter may look at them."""
+def _sample_arguments(name: str) -> Iterator[tuple[int, int]]:
+    """Yield values to try as the second and third argument, because a filter may depend on them."""
     if name == "ioctl":
         yield from ((request, 0) for request in range(filter.IOCTL_FIRST, filter.IOCTL_LAST + 1))
     elif name.endswith("sockopt"):
@@ -98,8 +110,8 @@ def _samples(name: str) -> Iterator[tuple[int, int]]:
         yield 0, 0
 
 
-def _is_ours(name: str, arguments: tuple[int, int]) -> bool:
-    """Whether our verdict decides the call. With -1 as its first argument it has no effect."""
+def _our_verdict_wins(name: str, arguments: tuple[int, int]) -> bool:
+    """Return whether our verdict decides the call. The call has no effect, because its first argument is -1."""
     signal.alarm(_TIMEOUT)
     try:
         libc.syscall(NUMBERS[name], -1, *arguments, 0, 0, 0)

@@ -40,7 +40,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import AttachDescriptors, Drain, RegisterProgram, ServeContainer
 from appswitch.launch import host_files
-from appswitch.launch.namespace_setup import Plan, SetupError
+from appswitch.launch.namespace_setup import NamespacePlan, SetupError
 from appswitch.model import draining
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import POD, Container
@@ -315,7 +315,7 @@ class _RuntimeCall:
             )
             vip: str = registration["vip"]
             attachments = [(attachment.address, attachment.prefix) for attachment in container.attachments]
-            plan = Plan(
+            plan = NamespacePlan(
                 False,
                 registration["addresses"],
                 registration["nameserver"],

@@ -1,6 +1,6 @@
-"""The option parser. Commands use it, and so does the switch, for the compiled launcher.
+"""The command-line option parser. The commands use it, and so does the switch on behalf of the compiled launcher.
 
-Small, and without named tuples, because `appswitch run` waits for its import.
+It is small and avoids named tuples, because every `appswitch run` waits for its import.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -9,7 +9,7 @@ RUN_DIR_HELP = "directory of the switch (default: $APPSWITCH_RUN_DIR, else your 
 
 
 class UsageError(Exception):
-    """The command line is wrong; one sentence."""
+    """The command line is invalid. The message is one sentence."""
 
 
 class UnknownOption(UsageError):
@@ -19,7 +19,11 @@ class UnknownOption(UsageError):
 
 
 class Option:
-    """`metavar` empty: a flag without value. `choices`: the only values; `many`: may be given several times."""
+    """An option's definition.
+
+    Without a `metavar` it is a flag that takes no value. `choices` restricts its values. With `many` it may be
+    repeated.
+    """
 
     def __init__(
         self,
@@ -29,7 +33,7 @@ class Option:
         choices: tuple[str, ...] = (),
         many: bool = False,
         short: str = "",
-        # The value may be left out; it is given after an equals sign only.
+        # The value may be omitted, and can only be given after an equals sign.
         optional: bool = False,
     ) -> None:
         self.name, self.metavar, self.help, self.choices = name, metavar, help, choices
@@ -37,24 +41,24 @@ class Option:
 
 
 class Values:
-    """What was given: the values of each option in order, and the words after the options."""
+    """A parsed command line: the values of each option in order, and the positional arguments in `words`."""
 
-    def __init__(self, found: dict[str, list[str]], args: list[str]) -> None:
-        self._found, self.args = found, args
+    def __init__(self, by_option: dict[str, list[str]], args: list[str]) -> None:
+        self._by_option, self.args = by_option, args
 
     def flag(self, name: str) -> bool:
-        return name in self._found
+        return name in self._by_option
 
     def one(self, name: str) -> str | None:
-        """The last value given."""
-        return self._found[name][-1] if name in self._found else None
+        """Return the option's last value, or None if it was not given."""
+        return self._by_option[name][-1] if name in self._by_option else None
 
     def all(self, name: str) -> list[str]:
-        return self._found.get(name, [])
+        return self._by_option.get(name, [])
 
     def seconds(self, name: str, default: float, maximum: float) -> float:
-        """The value of an option that takes a duration. Raises UsageError if it is invalid."""
-        from appswitch.text import duration  # `run` does not need it
+        """Return the value of an option that takes a duration. Raises UsageError if it is invalid."""
+        from appswitch.text import duration  # imported late, because `run` does not need it
 
         given = self.one(name)
         try:
@@ -63,8 +67,8 @@ class Values:
             raise UsageError(f"{name} {error}") from None
 
     def put(self, name: str, value: str) -> None:
-        """As if it had been given, too."""
-        self._found.setdefault(name, []).append(value)
+        """Add a value as if it had been given on the command line."""
+        self._by_option.setdefault(name, []).append(value)
 
 
 RUN_DIR = Option("--run-dir", "DIR", RUN_DIR_HELP)
@@ -78,17 +82,17 @@ def parse(
     mixed: bool = False,
     starts_command: Callable[[list[str]], bool] = lambda words: False,
 ) -> Values | None:
-    """Returns None if help was asked for. Raises UsageError.
+    """Parse `argv`. Return None if help was requested. Raises UsageError.
 
-    Options end at `--`, or at the first other word unless they may be `mixed` with words; then also at one
-    that `starts_command`.
+    Options end at `--` or at the first positional argument. With `mixed`, they may follow positional arguments, until
+    `starts_command` returns true for the positional arguments so far.
     """
     known = {}
     for option in options:
         known[option.name] = option
         if option.short:
             known[option.short] = option
-    found: dict[str, list[str]] = {}
+    by_option: dict[str, list[str]] = {}
     rest, args = list(argv), []
     while rest:
         if not rest[0].startswith("-") or rest[0] == "-":
@@ -98,40 +102,41 @@ def parse(
             if starts_command(args):
                 break
             continue
-        word = rest.pop(0)
-        if word == "--":
+        arg = rest.pop(0)
+        if arg == "--":
             break
-        if word.startswith("--"):
-            name, equals, value = word.partition("=")
-        elif word[:2] in known and known[word[:2]].metavar:  # -ojson
-            name, equals, value = word[:2], word[2:], word[2:]
+        if arg.startswith("--"):
+            name, equals, value = arg.partition("=")
+        elif arg[:2] in known and known[arg[:2]].metavar:  # -ojson
+            name, equals, value = arg[:2], arg[2:], arg[2:]
         else:
-            name, equals, value = word, "", ""
-        wanted = known.get(name)
-        if wanted is None:
+            name, equals, value = arg, "", ""
+        definition = known.get(name)
+        if definition is None:
             raise UnknownOption(name)
-        if wanted is HELP:
+        if definition is HELP:
             return None
-        if wanted.optional:
+        if definition.optional:
             if equals and not value:
-                raise UsageError(f"{name}= needs a value: {name}={wanted.metavar}")
-        elif wanted.metavar:
+                raise UsageError(f"{name}= needs a value: {name}={definition.metavar}")
+        elif definition.metavar:
             if not equals:
                 if not rest or rest[0] == "--":
-                    raise UsageError(f"{name} needs a value: {name} {wanted.metavar}")
+                    raise UsageError(f"{name} needs a value: {name} {definition.metavar}")
                 value = rest.pop(0)
-            if wanted.choices:
+            if definition.choices:
                 given, value = value, value.strip().lower()
-                if value not in wanted.choices:
-                    raise UsageError(f"{name} takes {either(wanted.choices)}, not {given!r}")
+                if value not in definition.choices:
+                    raise UsageError(f"{name} takes {either(definition.choices)}, not {given!r}")
         elif equals:
             raise UsageError(f"{name} takes no value")
-        if wanted.name in found and not wanted.many:
+        if definition.name in by_option and not definition.many:
             raise UsageError(f"{name} was given twice")
-        found.setdefault(wanted.name, []).append(value)
+        by_option.setdefault(definition.name, []).append(value)
     args += rest
-    return Values(found, args)
+    return Values(by_option, args)
 
 
 def either(choices: Sequence[str]) -> str:
+    """Format the choices as "a, b or c"."""
     return f"{', '.join(choices[:-1])} or {choices[-1]}"

@@ -1,18 +1,19 @@
-"""How errors and warnings are written to standard error."""
+"""Formats errors and warnings for standard error."""
 
-#: Characters that are shown of a word of an error message.
-_WORD = 300
-
-
-def line(sentence: str) -> bytes:
-    return f"appswitch: {one_line(sentence)}\n".encode(errors="backslashreplace")
+#: Longer words in an error message are truncated to this many characters.
+_MAX_WORD_LENGTH = 300
 
 
-def warning(sentence: str) -> str:
-    return f"warning: {sentence}"
+def line(message: str) -> bytes:
+    """Return an error message as an encoded line, prefixed with the command's name."""
+    return f"appswitch: {one_line(message)}\n".encode(errors="backslashreplace")
 
 
-def one_line(sentence: str) -> str:
-    """The sentence as a line that can be read and commands no terminal, whatever words of the user's are in it."""
-    words = (word if len(word) <= _WORD else word[:_WORD] + "…" for word in sentence.split(" "))
+def warning(message: str) -> str:
+    return f"warning: {message}"
+
+
+def one_line(message: str) -> str:
+    """Return the message as one safe line. It may quote user input, so escape control characters and cut long words."""
+    words = (word if len(word) <= _MAX_WORD_LENGTH else word[:_MAX_WORD_LENGTH] + "…" for word in message.split(" "))
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in " ".join(words))

@@ -1,4 +1,4 @@
-"""Durations, as every option and label takes them: 90, 1.5s, 500ms, 2 min, 1h30m, 2d."""
+"""Parses and formats the durations that options and labels take, such as 90, 1.5s, 500ms, 2 min, 1h30m or 2d."""
 
 import re
 

@@ -1,4 +1,4 @@
-"""Where a server of the switch's own listens, as people write it."""
+"""Parses the listen address that a user gives for one of the switch's own servers."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ LOOPBACK = "127.0.0.1"
 
 
 def parse(text: str) -> tuple[str, int] | None:
-    """Address and port of `PORT`, `ADDR:PORT` or `[ADDR]:PORT`, or None. Without an address it is loopback."""
+    """Return the address and port of `PORT`, `ADDR:PORT` or `[ADDR]:PORT`, or None. The default address is loopback."""
     host, _, digits = text.rpartition(":")
     port = whole(digits, 1, 65535)
     if port is None:
@@ -24,9 +24,9 @@ def parse(text: str) -> tuple[str, int] | None:
         return None
 
 
-def usual(text: str) -> str | None:
-    """The same text in its usual form, or None."""
-    if (found := parse(text)) is None:
+def canonical(text: str) -> str | None:
+    """Return the listen address in its canonical form, or None if it is invalid."""
+    if (parsed := parse(text)) is None:
         return None
-    host, port = found
+    host, port = parsed
     return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

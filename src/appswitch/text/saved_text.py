@@ -1,11 +1,11 @@
-"""Text files as editors save them: with a byte order mark, or in UTF-16."""
+"""Decodes text files as editors save them: in UTF-8, UTF-16 or UTF-32, with or without a byte order mark."""
 
 from __future__ import annotations
 
 import codecs
 
 #: UTF-32 first, because its mark begins like that of UTF-16.
-_MARKS = (
+_BYTE_ORDER_MARKS = (
     (codecs.BOM_UTF8, "utf-8-sig"),
     (codecs.BOM_UTF32_LE, "utf-32"),
     (codecs.BOM_UTF32_BE, "utf-32"),
@@ -21,8 +21,8 @@ class NotText(ValueError):
 
 
 def decode(data: bytes) -> str:
-    """Raises NotText if the bytes are not valid in their encoding."""
-    encoding = next((name for mark, name in _MARKS if data.startswith(mark)), "utf-8")
+    """Detect the encoding and return the text. Raises NotText if the bytes are not valid in that encoding."""
+    encoding = next((name for mark, name in _BYTE_ORDER_MARKS if data.startswith(mark)), "utf-8")
     if encoding == "utf-8" and b"\0" in data[:2]:  # UTF-16 without a mark
         encoding = "utf-16-be" if data[0] == 0 else "utf-16-le"
     try:

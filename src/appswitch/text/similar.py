@@ -8,6 +8,8 @@ from collections.abc import Collection
 
 def similar_names(word: str, known: Collection[str], limit: int = 1, cutoff: float = 0.6) -> list[str]:
     """Return the best matches first. Swapped neighbours rank highest, because difflib misses them in short names."""
-    swaps = {word[:at] + word[at + 1] + word[at] + word[at + 2 :] for at in range(len(word) - 1)} - {word}
+    swaps = {word[:index] + word[index + 1] + word[index] + word[index + 2 :] for index in range(len(word) - 1)} - {
+        word
+    }
     swapped = sorted(swaps.intersection(known))
     return list(dict.fromkeys(swapped + difflib.get_close_matches(word, known, limit, cutoff)))[:limit]

@@ -21,7 +21,7 @@ class TooComplex(ValueError):
 
 
 def check_limits(text: str) -> None:
-    """Raises TooComplex if a key has too many parts, or all keys together have too many dots."""
+    """Raise TooComplex if a key has too many parts, or all keys together have too many dots."""
     dots_in_key = dots = 0
     for token in _TOKEN.finditer(text):
         if token[0] == ".":

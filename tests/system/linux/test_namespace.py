@@ -66,7 +66,7 @@ class Inside:
         self.start(work, *args)
         return self.result()
 
-    def build(self, plan: namespace_setup.Plan) -> namespace_setup.ProgramNamespace:
+    def build(self, plan: namespace_setup.NamespacePlan) -> namespace_setup.ProgramNamespace:
         """The surroundings, with descriptors of this process."""
         made = self.call(_build, plan)
         fds = iter(self.descriptors)
@@ -107,11 +107,11 @@ def _serve(there: socket.socket) -> None:
             os.close(number)
 
 
-def _build(plan: namespace_setup.Plan) -> namespace_setup.ProgramNamespace:
+def _build(plan: namespace_setup.NamespacePlan) -> namespace_setup.ProgramNamespace:
     return namespace_setup.build(plan)
 
 
-def _refusal(plan: namespace_setup.Plan) -> tuple[int | None, str]:
+def _refusal(plan: namespace_setup.NamespacePlan) -> tuple[int | None, str]:
     try:
         namespace_setup.build(plan)
     except namespace_setup.SetupError as error:
@@ -184,8 +184,8 @@ if AS_ROOT:
     ]
 
 
-def plan_for(case: Case, folder: str, addresses: list[str]) -> namespace_setup.Plan:
-    return namespace_setup.Plan(
+def plan_for(case: Case, folder: str, addresses: list[str]) -> namespace_setup.NamespacePlan:
+    return namespace_setup.NamespacePlan(
         user=case.user,
         addresses=addresses,
         nameserver=RESOLVER,
@@ -475,11 +475,11 @@ def test_what_is_written_at_once_arrives(case: Case, own: str, child: Inside, fo
     assert child.call(_lost_of, 25, own, plan_for(case, folder, [own])) == 0
 
 
-def _lost_of(count: int, own: str, plan: namespace_setup.Plan) -> int:
+def _lost_of(count: int, own: str, plan: namespace_setup.NamespacePlan) -> int:
     return sum(_in_fork(_loses_first_packet, own, plan) for _ in range(count))
 
 
-def _loses_first_packet(own: str, plan: namespace_setup.Plan) -> bool:
+def _loses_first_packet(own: str, plan: namespace_setup.NamespacePlan) -> bool:
     end = namespace_setup.build(plan)
     with socket.socket(netlink.family_of(own), socket.SOCK_DGRAM) as sock:
         sock.bind((own, 0))
@@ -580,7 +580,7 @@ def test_descriptors_are_close_on_exec_and_non_blocking(user: bool, child: Insid
     assert flags == [(fcntl.FD_CLOEXEC, os.O_NONBLOCK)] * 7
 
 
-def _flags(plan: namespace_setup.Plan) -> list[tuple[int, int]]:
+def _flags(plan: namespace_setup.NamespacePlan) -> list[tuple[int, int]]:
     end = namespace_setup.build(plan)
     return [
         (fcntl.fcntl(fd, fcntl.F_GETFD), fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_NONBLOCK)

@@ -12,7 +12,7 @@ import struct
 import subprocess
 import sys
 
-from appswitch.launch.namespace_setup import Plan, build
+from appswitch.launch.namespace_setup import NamespacePlan, build
 from appswitch.linux import device, features, netlink
 
 
@@ -33,7 +33,7 @@ def main() -> None:
         device._open_tun = no_tun
     if not device.has_header(wanted["kind"]):
         features.leave_out(features.VNET)
-    plan = Plan(
+    plan = NamespacePlan(
         user=os.geteuid() != 0,
         addresses=wanted["addresses"],
         nameserver="100.64.0.53",

@@ -118,7 +118,7 @@ def test_any_bytes_are_refused_or_give_known_arguments(route: routes.ApiRoute, v
 
 
 def test_an_address_is_loopback_unless_another_is_written() -> None:
-    assert {listen_address.usual(text) for text in ("9742", ":9742", "LocalHost:09742")} == {"127.0.0.1:9742"}
+    assert {listen_address.canonical(text) for text in ("9742", ":9742", "LocalHost:09742")} == {"127.0.0.1:9742"}
     assert listen_address.parse("[::]:1") == ("::", 1)
     assert listen_address.parse("0.0.0.0:1") == ("0.0.0.0", 1)
     assert not any(map(listen_address.parse, ("", "0", "65536", "::1", "web:80", "127.0.0.1", "http://127.0.0.1:1")))

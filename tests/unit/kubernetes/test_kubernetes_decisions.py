@@ -11,7 +11,7 @@ import pytest
 from appswitch.cluster.token import Token
 from appswitch.control import wire
 from appswitch.kubernetes import host, install, joining, pods, services, state
-from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, State, Update
+from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.flow import NO_LISTENER
@@ -26,7 +26,7 @@ Object = dict[str, Any]
 KEY = "10.96.0.1 80"
 
 
-def service(labels: Object | None = None, **spec: Any) -> services.Service:
+def service(labels: Object | None = None, **spec: Any) -> services.KubernetesService:
     spec = {"clusterIPs": ["10.96.0.1"], "ports": [{"port": 80, "targetPort": "http"}]} | spec
     return services.read_service({"metadata": {"name": "web", "namespace": "shop", "labels": labels}, "spec": spec})
 
@@ -35,7 +35,7 @@ def endpoint(number: int, node: str = "n1", **conditions: bool) -> Object:
     return {"addresses": [f"10.0.{number // 250}.{number % 250}"], "nodeName": node, "conditions": conditions}
 
 
-def slice_of(*endpoints: Object, owner: str = "web", **fields: Any) -> services.Slice:
+def slice_of(*endpoints: Object, owner: str = "web", **fields: Any) -> services.EndpointSlice:
     metadata = {"namespace": "shop", "labels": {"kubernetes.io/service-name": owner}}
     defaults = {"addressType": "IPv4", "ports": [{"name": "", "port": 8080}], "endpoints": endpoints}
     return services.read_slice({"metadata": metadata} | defaults | fields)
@@ -46,7 +46,7 @@ def pod(labels: Object, **metadata: Any) -> pods.Pod:
     return pods.read_pod({"metadata": metadata, "spec": {"serviceAccountName": "app"}})
 
 
-def targets(found: services.Service, *slices: services.Slice) -> dict[str, list[str]]:
+def targets(found: services.KubernetesService, *slices: services.EndpointSlice) -> dict[str, list[str]]:
     return {key: list(entry[1]) for key, entry in services.entries(found, slices, "n1").items()}
 
 
@@ -133,7 +133,7 @@ def test_generated_labels_are_the_first_to_go_when_room_is_short_and_that_is_rep
     assert pod(labels).omitted == ("pod-template-hash",)
     crowded = pod(labels, annotations={"appswitch.tag.mine": "y" * 200})
     assert len(crowded.omitted) == 3
-    known = State("n1")
+    known = AgentState("n1")
     known.apply(Update(PODS, {"shop/web": crowded}))
     [warning] = known.warnings()
     assert all(word in warning for word in ("shop/web", *crowded.omitted))
@@ -154,12 +154,12 @@ def test_generated_labels_are_the_first_to_go_when_room_is_short_and_that_is_rep
     ],
 )
 def test_a_network_policy_selects_pods_of_its_namespace(selector: Object, selected: bool) -> None:
-    assert pods.is_selected(pod({"app": "web"}), [pods.Policy("shop", selector)]) == selected
-    assert not pods.is_selected(pod({"app": "web"}), [pods.Policy("other", selector)])
+    assert pods.is_selected(pod({"app": "web"}), [pods.NetworkPolicy("shop", selector)]) == selected
+    assert not pods.is_selected(pod({"app": "web"}), [pods.NetworkPolicy("other", selector)])
 
 
 def test_there_is_a_lease_only_while_every_kind_is_confirmed() -> None:
-    known = State("n1")
+    known = AgentState("n1")
     for kind in (*READERS, GROUPS):
         assert known.lease(100) == 0
         known.apply(Update(kind, {}, True, 100))
@@ -171,18 +171,18 @@ def test_there_is_a_lease_only_while_every_kind_is_confirmed() -> None:
 
 @pytest.mark.parametrize(("ignore", "selected"), [(False, None), (True, False)])
 def test_policies_of_other_kinds_keep_pods_on_the_pod_network(ignore: bool, selected: bool | None) -> None:
-    known = State("n1", ignore_other_policies=ignore)
+    known = AgentState("n1", ignore_other_policies=ignore)
     known.apply(Update(PODS, {"shop/web": pod({})}))
     assert known.report()["pods"]["shop/web"][1] is False
     known.apply(Update(GROUPS, {"cilium.io": True}, True))
     assert known.report()["pods"]["shop/web"][1] is selected
     assert bool(known.warnings()) != ignore
-    known.apply(Update(POLICIES, {"shop/all": pods.Policy("shop", {})}))
+    known.apply(Update(POLICIES, {"shop/all": pods.NetworkPolicy("shop", {})}))
     assert known.report()["pods"]["shop/web"][1] is True
 
 
 def test_only_changes_are_sent_and_a_new_list_drops_what_was_deleted_meanwhile() -> None:
-    known = State("n1")
+    known = AgentState("n1")
     known.apply(Update(SLICES, {"shop/web-1": slice_of(endpoint(1))}))
     known.apply(Update(SERVICES, {"shop/web": service()}))
 

@@ -168,7 +168,9 @@ INTERFACE = Parser("an interface or one of this host's addresses", _interface, s
 INGRESS = INTERFACE._replace(normalize=_ingress)
 PUBLISHER = Parser("a user, or a user and a pattern of names such as 'www:shop-*'", _publisher, str)
 NETWORK = Parser("an address, or a network such as 192.0.2.0/24", _network, str)
-LISTEN_ADDRESS = Parser("a port or an IP address with a port, such as 9742 or 0.0.0.0:9742", listen_address.usual, str)
+LISTEN_ADDRESS = Parser(
+    "a port or an IP address with a port, such as 9742 or 0.0.0.0:9742", listen_address.canonical, str
+)
 REACHABLE_ADDRESS = Parser("an IPv4 or IPv6 address at which other hosts reach this one", _reachable_address, str)
 HOST_NAME = Parser("a name for this host", host_name, str)
 SERF = Parser(f"{serf.PLAIN}, {serf.OFF} or a key", _serf, str, _is_serf_key)

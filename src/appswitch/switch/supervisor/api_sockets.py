@@ -49,7 +49,7 @@ class ApiSockets:
         """`up --metrics` for a switch that is up. SwitchError."""
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can open a port for its metrics")
-        if (address := listen_address.usual(request.address)) is None:
+        if (address := listen_address.canonical(request.address)) is None:
             raise malformed("`address` is not a listen address")
         if _METRICS not in self._keeper.kept:
             self.bind_metrics(address)

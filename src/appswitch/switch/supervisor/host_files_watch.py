@@ -103,7 +103,7 @@ def events(data: bytes) -> Iterator[tuple[int, bytes]]:
 
 def _lay_again(entries: Iterable[ProgramEntry], resolv_conf: str, aside: str) -> None:
     programs = _by_network(entries)
-    text, found, hostname = host_files.read_hosts(), host_files.beneath(), socket.gethostname()
+    text, found, hostname = host_files.read_hosts(), host_files.file_ids(), socket.gethostname()
     for pid, program in _namespaces(programs):
         own = host_files.hosts(text, program.hostname or hostname, program.address)
         child = os.fork()  # who has entered a user namespace does not get out again

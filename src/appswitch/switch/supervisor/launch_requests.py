@@ -61,7 +61,7 @@ class LaunchRequests:
         entry, warnings = self._programs.admit(client, registration)
         client.is_launcher = True
         address = unpack(entry.identity.vip)
-        plan = namespace_setup.Plan(
+        plan = namespace_setup.NamespacePlan(
             user=client.uid != 0,
             addresses=[address],
             nameserver=self._programs.nameserver,
