@@ -1,7 +1,7 @@
-"""Messages on a SOCK_SEQPACKET socket: a JSON object per packet, with the message's `op` and its fields.
+"""Encodes the messages between a switch's processes: one JSON object per SOCK_SEQPACKET packet, with `op` and fields.
 
-A field of type `Fd` is sent as an index into the packet's descriptors. Alternatively, a field named `fds` holds all
-of them and is not in the JSON: released versions send that form.
+A field of type `Fd` is sent as an index into the packet's descriptors. Alternatively, a field named `fds` holds all of
+them and is not in the JSON: released versions send that form.
 """
 
 from __future__ import annotations
@@ -17,23 +17,23 @@ from typing import Annotated, Any, ClassVar, Union, dataclass_transform, get_arg
 
 from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 
-#: The sender keeps its descriptor; the receiver owns a duplicate.
+#: A file descriptor in a message. The sender keeps its own; the receiver owns a duplicate.
 Fd = Annotated[int, "descriptor"]
 
 _BY_OP: dict[str, type[Message]] = {}
 
 
 class InvalidMessage(ValueError):
-    """A packet could not be decoded. Its descriptors have been closed."""
+    """Raised when a packet cannot be decoded. Its descriptors have been closed."""
 
 
 class MissingDescriptors(InvalidMessage):
-    """The kernel drops the descriptors that would exceed the receiver's limit."""
+    """Raised when descriptors are missing, because the kernel drops those that would exceed the receiver's limit."""
 
 
 @dataclass_transform(eq_default=False)
 class Message:
-    """Subclasses are dataclasses, without a repr: some carry keys."""
+    """The base of all messages. Subclasses become dataclasses without a repr, because some carry secret keys."""
 
     op: ClassVar[str]
 
@@ -43,6 +43,7 @@ class Message:
 
 
 def encode(message: Message) -> tuple[bytes, list[int]]:
+    """Return a message's JSON and its descriptors."""
     fds: list[int] = list(getattr(message, "fds", ()))
 
     def plain(kind: Any, value: Any) -> Any:
@@ -59,7 +60,7 @@ def encode(message: Message) -> tuple[bytes, list[int]]:
 
 
 def decode(data: bytes, fds: list[int]) -> Message:
-    """Closes those of `fds` that the result does not hold. Ignores unknown fields. Raises InvalidMessage."""
+    """Decode a packet, ignoring unknown fields and closing unused `fds`. Raises InvalidMessage if it is malformed."""
     unclaimed = dict(enumerate(fds))
 
     def record(kind: Any, document: dict[str, Any]) -> Any:
@@ -91,12 +92,12 @@ def decode(data: bytes, fds: list[int]) -> Message:
 
 
 def send(sock: socket.socket, message: Message) -> None:
-    """Raises OSError."""
+    """Send a message. Raises OSError if that fails."""
     send_with_fds(sock, *encode(message))
 
 
 def receive(sock: socket.socket, flags: int = 0) -> Message:
-    """Raises BlockingIOError, InvalidMessage, or EOFError if the other process has hung up."""
+    """Receive one message. Raises BlockingIOError, InvalidMessage, or EOFError if the other process has hung up."""
     try:
         data, fds = receive_with_fds(sock, flags)
     except BlockingIOError:
@@ -110,13 +111,13 @@ def receive(sock: socket.socket, flags: int = 0) -> Message:
 
 @cache
 def _fields(kind: Any) -> dict[str, Any]:
-    """The field types of a dataclass or NamedTuple; empty for any other type."""
+    """Return the field types of a dataclass or NamedTuple, or an empty dict for any other type."""
     hints = get_type_hints(kind, include_extras=True) if is_dataclass(kind) or hasattr(kind, "_fields") else {}
     return {name: hint for name, hint in hints.items() if get_origin(hint) is not ClassVar}
 
 
 def _map(kind: Any, value: Any, convert: Callable[[Any, Any], Any]) -> Any:
-    """Apply `convert` to a value, or to what is inside an `X | None`, a sequence or a tuple."""
+    """Apply `convert` to a value, or to the contents of an `X | None`, a sequence or a tuple."""
     origin, args = get_origin(kind), get_args(kind)
     if origin in (Union, UnionType):
         return None if value is None else _map(args[0], value, convert)

@@ -1,7 +1,8 @@
-"""Every message between the supervisor and its keeper or children.
+"""Every message between a switch's supervisor and its keeper (which holds descriptors across restarts) or children.
 
-Stable messages cross versions during an upgrade: the old supervisor talks to the new keeper, and the new supervisor
-reads what the old workers sent last. Keep their `op` and field names, and give new fields a default.
+A field named `number` is a program's number unless noted. Stable messages cross versions during an upgrade: the old
+supervisor talks to the new keeper, and the new supervisor reads what the old workers sent last. Keep their `op` and
+field names, and give new fields a default.
 """
 
 from collections.abc import Mapping, Sequence
@@ -17,20 +18,22 @@ from appswitch.model.node import LocalNode
 
 
 class Put(Message, op="put"):
+    """Store a document and descriptors under `key`."""
+
     key: str
     document: dict[str, Any]
     fds: list[Fd]
 
 
 class Drop(Message, op="drop"):
-    """With `answer`, `Dropped` follows when the descriptors are closed."""
+    """Remove the entry `key`. With `answer`, the keeper sends `Dropped` when its descriptors are closed."""
 
     key: str
     answer: bool
 
 
 class Up(Message, op="up"):
-    """The switch serves its control socket."""
+    """The switch has started, and serves its control socket."""
 
 
 class StartFailed(Message, op="failed"):
@@ -67,7 +70,7 @@ class UpgradeRefused(Message, op="refused"):
 
 
 class Keep(Message, op="keep"):
-    """Hold duplicates, and send this message to the sender's successor. `number` is their program, if any."""
+    """Hold duplicates of `fds`, and send this message to the sender's successor. `number` is 0 for no program."""
 
     key: str
     fds: list[Fd]
@@ -75,13 +78,13 @@ class Keep(Message, op="keep"):
 
 
 class Forget(Message, op="forget"):
-    """Close the duplicates. A worker gets `Forgotten` when all are closed."""
+    """Close the duplicates of a `Keep`. A worker gets `Forgotten` when all are closed."""
 
     key: str
 
 
 class Alarm(Message, op="alarm"):
-    """The timerfd that expires when the worker is stuck."""
+    """Carries the timerfd that expires when the worker is stuck."""
 
     fds: list[Fd]
 
@@ -91,7 +94,7 @@ class Renew(Message, op="renew"):
 
 
 class Idle(Message, op="idle"):
-    """This worker serves no program and holds no connection, so it may be ended."""
+    """This worker serves no program and holds no connection, so it may be stopped."""
 
 
 class Attached(Message, op="attached"):
@@ -99,18 +102,20 @@ class Attached(Message, op="attached"):
 
 
 class Tagged(Message, op="tagged"):
+    """Acknowledges the `SetTags` with this `request` ID."""
+
     request: int
 
 
 class NodeApplied(Message, op="node"):
-    """The sender uses the address and keys of a `SetNode`."""
+    """The sender now uses the address and keys of the last `SetNode`."""
 
 
 # Worker to gateway (stable)
 
 
 class Splice(Message, op="splice"):
-    """Carry data between a placeholder's peer and the real socket (trap/transports/background.py)."""
+    """Forward data between a placeholder's peer and the real socket (trap/transports/background.py)."""
 
     near: Fd
     far: Fd
@@ -120,7 +125,7 @@ class Splice(Message, op="splice"):
 
 
 class AttachProgram(Message, op="attach_program"):
-    """For a worker, which answers `Attached`. `again`: another worker has served the program before."""
+    """Tells a worker to serve a program; it answers `Attached`. `again` is true if a worker has served it before."""
 
     number: int
     identity: Identity
@@ -130,25 +135,28 @@ class AttachProgram(Message, op="attach_program"):
     diag: Fd
     acceptors: list[Fd]
     places: list[PublishedSocket]
-    ports: list[Fd]  # one for each place
+    ports: list[Fd]  # one listening socket for each of `places`
     trace: Fd | None
     runner: Fd | None
     container: Container | None
     engine: Fd | None
-    hooks: Sequence[Fd] = ()  # with the kernel generator, as `fallback`
+    hooks: Sequence[Fd] = ()  # only with the kernel generator, as is `fallback`
     fallback: Fd | None = None
 
 
 class OpenPorts(Message, op="open_ports"):
-    """For a worker: an attached program has opened these, too."""
+    """Gives a worker more published ports of an attached program."""
 
     number: int
     places: list[PublishedSocket]
-    ports: list[Fd]  # one for each place
+    ports: list[Fd]  # one listening socket for each of `places`
 
 
 class AttachDevice(Message, op="attach_device"):
-    """For the relay, which answers `Attached` if `answer` is set. Without `identity` it carries only DNS."""
+    """Gives the relay a program's network device. Without `identity`, the device carries only DNS.
+
+    The relay answers `Attached` if `answer` is set.
+    """
 
     number: int
     kind: str
@@ -193,27 +201,27 @@ class Forgotten(Message, op="forgotten"):
 
 
 class SpliceQueue(Message, op="splice_queue"):
-    """The end of the socket pair for `Splice` that a worker writes, or the one that the gateway reads."""
+    """Carries one end of the socket pair for `Splice`: the writing end to a worker, the reading end to the gateway."""
 
     queue: Fd
 
 
 class StartGateway(Message, op="start_gateway"):
-    """All of its predecessor's sockets have been sent."""
+    """Tells the gateway to start, after all of its predecessor's sockets have been sent."""
 
 
 # Supervisor to compiler, and back
 
 
 class StartCompiler(Message, op="start_compiler"):
-    """The first message."""
+    """The first message to the compiler, which writes the kernel generator's BPF maps."""
 
     hooks: list[Fd]
     node: LocalNode
 
 
 class Compile(Message, op="compile"):
-    """Answered by `Compiled` when the maps follow the table as it is now."""
+    """Update the BPF maps. Answered by `Compiled` when they reflect the current table."""
 
     request: int
 
@@ -226,30 +234,32 @@ class Compiled(Message, op="compiled"):
 
 
 class StartRouter(Message, op="start_router"):
-    """The first message; answered like `Join`. `starting` is false if only the router was restarted."""
+    """The router's first message, answered like `Join`. `starting` is false if only the router was restarted."""
 
     membership: dict[str, Any]
     must_join: bool
     starting: bool
     rejoin: bool
-    #: The file that keeps the membership.
+    #: The path of the file that stores the membership.
     memory: str
 
 
 class Join(Message, op="join"):
-    """Answered by `Joined` or `JoinFailed`. With `rejoin`, it succeeds even if no seed answers."""
+    """Join a cluster. Answered by `Joined` or `JoinFailed`. With `rejoin`, it succeeds even if no seed answers."""
 
     seeds: list[tuple[str, int]]
     rejoin: bool
 
 
 class RingApplied(Message, op="ring_applied"):
-    """These keys are saved, and every process of this host uses them."""
+    """This key ring is saved, and every process of this host uses it."""
 
     ring: dict[str, Any]
 
 
 class KeyRequest(Message, op="key_request"):
+    """A client's request about the cluster's keys. Answered by the `KeyReply` with the same request `number`."""
+
     number: int
     action: str
     key: str
@@ -257,7 +267,7 @@ class KeyRequest(Message, op="key_request"):
 
 
 class TrustRequest(Message, op="trust_request"):
-    """A client's request about tokens, members or the authority. Answered by `KeyReply`."""
+    """A client's request about tokens, members or the authority. Answered like `KeyRequest`."""
 
     number: int
     request: dict[str, Any]
@@ -275,7 +285,7 @@ class RestartRouter(Message, op="restart_router"):
 
 
 class Joined(Message, op="joined"):
-    """This host is a member."""
+    """This host is now a member of the cluster."""
 
 
 class JoinFailed(Message, op="join_failed"):
@@ -288,7 +298,7 @@ class AddressChanged(Message, op="address_changed"):
 
 
 class MembersChanged(Message, op="members_changed"):
-    """`addresses`: of some live members. `peers`: see `Membership`."""
+    """Reports the `addresses` of some live members, and the `peers` that `Membership` describes."""
 
     addresses: list[tuple[str, int]]
     peers: list[tuple[str, str, int]]
@@ -303,6 +313,8 @@ class SerfKeysChanged(Message, op="serf_keys_changed"):
 
 
 class WearChanged(Message, op="wear_changed"):
+    """Reports the packet counts to save for the cluster's keys, by key name."""
+
     wear: Mapping[str, int]
 
 

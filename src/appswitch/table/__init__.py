@@ -1,7 +1,9 @@
 """The service table: who listens where, under which name and address. All processes of a switch map it.
 
-`store` is the table itself, `claims` its names and addresses, `codec` its keys and values. `writing` and `turns` order
-the writers, `poke` tells the router of a write, and `generations` tells readers what has changed. `counters` has the
-switch's counters, `outcomes` records what became of each connection, and `ends` has the open ones.
-It touches files in the run directory and nothing else.
+`store` is the LMDB database, and `codec` its encoding. `claims`, `records`, `instance_states`, `policy`, `sandboxes`
+and others each manage a part of it. `writing` and `turns` order the writers. After a write, `generations` tells readers
+which cached results are stale, `changes` wakes watchers, and `poke` notifies the router.
+
+Plain files beside the database hold the `counters`, the open connections (`ends`), and the recent `flows` and `events`
+(both are `history` rings). The package touches nothing outside the run directory.
 """

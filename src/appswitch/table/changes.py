@@ -1,4 +1,7 @@
-"""Waking the processes that wait for records of a kind to change. Each has a FIFO in the table's directory."""
+"""Wakes the processes that watch one kind of change in the service table. Each has a FIFO in the table's directory.
+
+A kind is a kind of record (`records.py`), or a constant such as those below.
+"""
 
 from __future__ import annotations
 
@@ -9,22 +12,22 @@ import termios
 import time
 from contextlib import suppress
 
-#: Not a kind of record: a service or a claim of any host has changed, or the policy.
+#: A service or a claim of any host has changed, or the policy has.
 SERVICES = "services"
-#: Nor this: the policy has changed, or something that it asks about, such as the name of a user.
+#: The policy has changed, or one of its inputs, such as the name of a user.
 ACCESS = "access"
 
 
 class Watcher:
-    """`fd` is readable after a change. Call `clear`, then read the records. `directory`: the table's."""
+    """Watches the table in `directory`. When `fd` becomes readable, call `clear` and then read the table."""
 
     def __init__(self, directory: str, kind: str) -> None:
-        _write_to_all(directory, kind, b"")  # or the FIFOs of restarted processes would pile up until the next change
+        _write_to_all(directory, kind, b"")  # removes stale FIFOs, which would pile up until the next change
         name = f"{_prefix(kind)}{os.urandom(8).hex()}"
         unopened, self._path = f"{directory}/new.{name}", f"{directory}/{name}"
         os.mkfifo(unopened, 0o600)
         self.fd = os.open(unopened, os.O_RDWR | os.O_NONBLOCK)
-        os.rename(unopened, self._path)  # only now: `wake` removes a FIFO that nobody has open
+        os.rename(unopened, self._path)  # only after opening, because `wake` removes a FIFO without a reader
 
     def clear(self) -> None:
         with suppress(BlockingIOError):
@@ -37,7 +40,7 @@ class Watcher:
 
 
 def wake(directory: str, kind: str) -> None:
-    """Never blocks."""
+    """Wake all watchers of a kind. This never blocks."""
     _write_to_all(directory, kind, b"\0")
 
 
@@ -54,7 +57,7 @@ def _write_to_all(directory: str, kind: str, data: bytes) -> None:
 
 
 def wait_until_handled(directory: str, kind: str, timeout: float) -> bool:
-    """Wait until the watchers have dealt with the last `wake`. Returns False after `timeout` seconds."""
+    """Wait until the watchers have handled the last `wake`. Return False after `timeout` seconds."""
     deadline = time.monotonic() + timeout
 
     def cleared() -> bool:
@@ -66,7 +69,7 @@ def wait_until_handled(directory: str, kind: str, timeout: float) -> bool:
 
     if not cleared():
         return False
-    wake(directory, kind)  # a watcher clears before it works, so it is done when it has cleared again
+    wake(directory, kind)  # a watcher clears before it works, so a second clear means that it is done
     return cleared()
 
 

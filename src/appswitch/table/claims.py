@@ -1,7 +1,7 @@
-"""The table's names and virtual IPs: what each host claims, and what follows from all claims together.
+"""The service table's names and virtual IPs: each host's claims, and the result of all claims together.
 
-What follows (names under an address, addresses of a name, who is barred) is worked out when claims change, by
-`model.claims.settle`, so that readers look up one value.
+The result (the names at an address, the address of a name, the claims that lost a conflict and are *barred*) is
+computed by `model.claims.settle` whenever claims change, so that a reader needs only one lookup.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from appswitch.table.codec import OWN, host_id, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
-#: Virtual IPs of other hosts written in one transaction.
+#: The number of other hosts' virtual IPs that are written in one transaction.
 AT_ONCE = 10
 _VIP = 16
 _STAMP, _SELF, _SETTLED, _EPOCH = b"stamp", b"self", b"settled", b"epoch"
 
-#: How the value begins of a virtual IP where all are admitted: looked at by every lookup.
+#: The prefix of the stored value for a virtual IP without barred claims. Every lookup tests it, to avoid unpacking.
 _NONE_BARRED = pack([[], []])[:2]
 
 Barred = list[tuple[bytes, str | None, int]]
@@ -29,29 +29,29 @@ Barred = list[tuple[bytes, str | None, int]]
 
 
 class Claims:
-    """On the environment of a `Table`."""
+    """The claims databases in the LMDB environment of a `Table`. In arguments, the host "" is this host."""
 
     def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
         self._writer, self._generations = writer, generations
         self._claims = env.open_db(b"claims", create=make)
-        #: Virtual IPs that this host claims: few among many.
+        #: An index of the virtual IPs that this host claims, which are few among many.
         self._own = env.open_db(b"own claims", create=make)
         self._owners = env.open_db(b"owners", create=make)
         self._names = env.open_db(b"names", create=make)
         self._meta = env.open_db(b"meta", create=make)
         self.databases = (self._claims, self._own, self._owners, self._names, self._meta)
-        #: Called with a virtual IP, its admitted claims and the transaction, whenever these may have changed.
+        #: Called with a virtual IP, its admitted claims and the transaction whenever those claims may have changed.
         self.on_settled: Callable[[bytes, Sequence[Claim], Any], None] = lambda vip, admitted, txn: None
 
     # readers -----------------------------------------------------------------------------------------
 
     def names(self, vip: bytes, txn: Any) -> list[str] | None:
-        """The names under a virtual IP; None when nobody has it."""
+        """Return the names at a virtual IP, or None if it is unclaimed."""
         value = txn.get(vip, db=self._owners)
         return None if value is None else list(unpack(value)[1])
 
     def barred(self, vip: bytes, txn: Any) -> Barred | None:
-        """Who is barred under a virtual IP; None when nobody has it."""
+        """Return the barred claimants of a virtual IP, or None if it is unclaimed."""
         value = txn.get(vip, db=self._owners)
         if value is None or value.startswith(_NONE_BARRED):
             return None if value is None else []
@@ -65,18 +65,18 @@ class Claims:
         return None if value is None else bytes(unpack(value)[0][2])
 
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
-        """The claims of all hosts that hold this virtual IP; this host's are of host ""."""
+        """Return the admitted claims of all hosts to a virtual IP. This host's claims have an empty `host`."""
         own = self.own_name(txn)
         found = settle(self._all(vip, own, txn)).admitted
         return [replace(claim, host="") if claim.host == own else claim for claim in found]
 
     def of_host(self, host: str, txn: Any) -> dict[bytes, list[Claim]]:
-        """All that one host claims ("": this one), by virtual IP."""
+        """Return all claims of one host, by virtual IP."""
         found = ((vip, txn.get(vip + host_id(host), db=self._claims)) for vip in self.vips_of(host, txn))
         return {vip: _decode(vip, value) for vip, value in found if value is not None}
 
     def vips_of(self, host: str, txn: Any) -> list[bytes]:
-        """The virtual IPs that one host claims."""
+        """Return the virtual IPs that one host claims."""
         if not host:
             return [bytes(key) for key in txn.cursor(self._own).iternext(keys=True, values=False)]
         wanted = host_id(host)
@@ -84,12 +84,12 @@ class Claims:
         return [bytes(key[:_VIP]) for key in keys if key[_VIP:] == wanted]
 
     def own(self, vip: bytes, txn: Any) -> list[Claim]:
-        """This host's claims to a virtual IP."""
+        """Return this host's claims to a virtual IP."""
         value = txn.get(vip + OWN, db=self._claims)
         return [] if value is None else _decode(vip, value)
 
     def hosts(self, txn: Any) -> set[str]:
-        """Who claims anything; "" is this host."""
+        """Return the hosts that have any claim."""
         return {unpack(value)[0] for value in one_of_each_host(txn.cursor(self._claims), lambda key: key[_VIP:])}
 
     def epoch(self, txn: Any) -> int:
@@ -102,7 +102,7 @@ class Claims:
     # writers -----------------------------------------------------------------------------------------
 
     def set_own(self, vip: bytes, claims: Sequence[Claim], txn: Any) -> None:
-        """This host's claims to a virtual IP, and their stamps: a new one is later than all that are known."""
+        """Replace this host's claims to a virtual IP. A new claim gets a stamp later than all known ones."""
         stamps = {(claim.name, claim.uid, claim.derived): claim.stamp for claim in self.own(vip, txn)}
         now = self._stamp(txn) + 1
         stamped = {
@@ -113,7 +113,7 @@ class Claims:
         self._write("", vip, sorted(stamped, key=lambda claim: (claim.stamp, claim.name or "", claim.uid)), txn)
 
     def apply(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
-        """Write another host's claims to virtual IPs (none: they are given up), a few at a time."""
+        """Write another host's claims in batches. An empty list releases a virtual IP."""
         if host_id(host) == OWN or any(claim.host != host for claims in changes.values() for claim in claims):
             raise ValueError(f"claims that are not of host {host!r}")
         items = list(changes.items())
@@ -127,18 +127,20 @@ class Claims:
                     txn.put(_STAMP, pack(latest), db=self._meta)
 
     def set_own_name(self, name: str) -> None:
-        """This host's member name, by which ties are decided ("": it is in no cluster)."""
+        """Set this host's member name ("" outside a cluster), and settle its claims again, since the name breaks
+        ties.
+        """
         with self._writer.transaction() as txn:
             if bytes(txn.get(_SETTLED, b"", db=self._meta)).decode() == name:
                 return
             txn.put(_SELF, name.encode(), db=self._meta)
-            self._generations.all_changed(txn)  # policy selects by it
-            vips = self.vips_of("", txn)  # under others it decides nothing
+            self._generations.all_changed(txn)  # policy rules can select by host name
+            vips = self.vips_of("", txn)  # the name cannot affect other addresses
         for batch in self._writer.batches(vips, AT_ONCE):
             with self._writer.transaction() as txn:
                 for vip in batch:
                     self._settle(vip, txn)
-        with self._writer.transaction() as txn:  # last, so that who died on the way begins again
+        with self._writer.transaction() as txn:  # written last, so that the work is repeated after a crash
             txn.put(_SETTLED, name.encode(), db=self._meta)
 
     # ---------------------------------------------------------------------------------------------------
@@ -157,7 +159,7 @@ class Claims:
         self._settle(vip, txn)
 
     def _settle(self, vip: bytes, txn: Any) -> None:
-        """Work out what readers find."""
+        """Recompute the stored result for a virtual IP from all claims to it."""
         self._generations.changed(vip, txn)
         known = self.names(vip, txn)
         own = self.own_name(txn)
@@ -176,7 +178,7 @@ class Claims:
             txn.delete(vip, db=self._owners)
 
     def _set_address(self, name: str, vip: bytes, claim: Claim | None, txn: Any) -> None:
-        """Enter (or, for None, strike out) a virtual IP of a name; of several the earliest claimed is the name's."""
+        """Add a virtual IP to a name, or remove it if `claim` is None. A name resolves to the one claimed earliest."""
         key = _name_key(name)
         value = txn.get(key, db=self._names)
         addresses = [item for item in (unpack(value) if value is not None else []) if item[2] != vip]
@@ -188,7 +190,7 @@ class Claims:
             txn.delete(key, db=self._names)
 
     def _all(self, vip: bytes, own: str, txn: Any) -> list[Claim]:
-        """Every host's claims to a virtual IP, this host's under its member name."""
+        """Return every host's claims to a virtual IP, with this host's under its member name."""
         found: list[Claim] = []
         cursor = txn.cursor(self._claims)
         if cursor.set_range(vip):
@@ -207,7 +209,7 @@ class Claims:
 
 
 def one_of_each_host(cursor: Any, host_of: Callable[[bytes], bytes]) -> list[bytes]:
-    """The value under the first key of each host's."""
+    """Return the value of each host's first key."""
     found: dict[bytes, bytes] = {}
     for key in cursor.iternext(keys=True, values=False):
         if (host := host_of(key)) not in found:
@@ -216,7 +218,7 @@ def one_of_each_host(cursor: Any, host_of: Callable[[bytes], bytes]) -> list[byt
 
 
 def _name_key(name: str) -> bytes:
-    """A name with its labels in reverse, so that those below a name come after it."""
+    """Return a name's key. The labels are reversed, so that its subdomains sort directly after it."""
     return ".".join(reversed(name.split("."))).encode()
 
 
@@ -226,7 +228,11 @@ def _decode(vip: bytes, value: bytes) -> list[Claim]:
 
 
 def allowed(rows: Iterable[Any], barred: Barred, client: tuple[bytes, str | None, int] | None) -> list[Any]:
-    """The rows that a client (its virtual IP, name and user) finds where some are barred: theirs find each other."""
+    """Filter the rows of a virtual IP that has barred claims. `client` is a virtual IP, name and uid.
+
+    A barred client sees only the rows of its own name and user. All other clients see only the rows that are not
+    barred.
+    """
     whose = {(name, uid) for _, name, uid in barred}
     rows = list(rows)
     mine = [row for row in rows if (host_id(row.host), row.name, row.uid) in set(barred)]

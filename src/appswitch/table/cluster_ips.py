@@ -1,4 +1,4 @@
-"""The ClusterIPs that this host's node agent has reported (`cluster_ip`). They are not sent to other hosts."""
+"""Stores the Kubernetes ClusterIPs that this host's node agent has reported. They are not sent to other hosts."""
 
 from __future__ import annotations
 
@@ -11,20 +11,20 @@ from appswitch.table.codec import open_new_database, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
-#: Present while the agent's lease lasts, with what it said of pods. Every other key is an address and a port.
+#: This key exists while the agent's lease lasts, and holds its report on pods. Every other key is an address and port.
 _ACTIVE = b"active"
 _BATCH = 64
 
 
 class ClusterIps:
-    """On the environment of a `Table`."""
+    """The ClusterIP database in the LMDB environment of a `Table`."""
 
     def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self.database = open_new_database(env, b"cluster-ips", make=make)
 
     def get(self, address: bytes, port: int) -> ClusterIp | None:
-        """None if there is no such Service, or the lease has expired."""
+        """Return the Service at an address and port, or None if there is none or the lease has expired."""
         if self.database is None:
             return None
         with self._env.begin(db=self.database) as txn:
@@ -35,7 +35,7 @@ class ClusterIps:
         return ClusterIp(name, tuple(map(tuple, endpoints)))
 
     def has(self, address: bytes, port: int) -> bool:
-        """Whether the last report had it, even if its lease has expired."""
+        """Return whether the last report had this address and port, even if its lease has expired."""
         with self._env.begin(db=self.database) as txn:
             return txn.get(_key((address, port))) is not None
 
@@ -45,7 +45,7 @@ class ClusterIps:
             return {(key[:16], int.from_bytes(key[16:], "big")) for key in keys if key != _ACTIVE}
 
     def update(self, changes: Mapping[Address, ClusterIp | None]) -> None:
-        """None deletes an entry. Raises OSError if there is no room."""
+        """Write entries; None deletes one. Raises OSError if the disk is full."""
         for batch in self._writer.batches(list(changes.items()), _BATCH):
             with self._writer.transaction() as txn:
                 for address, service in batch:
@@ -56,7 +56,7 @@ class ClusterIps:
                     self._generations.changed(address[0], txn)
 
     def leased_pods(self) -> dict[str, PodFacts] | None:
-        """For the next supervisor. None if there is no lease."""
+        """Return the reported pods, for a restarted supervisor, or None if there is no lease."""
         with self._env.begin(db=self.database) as txn:
             value = txn.get(_ACTIVE)
         if value is None:
@@ -64,7 +64,7 @@ class ClusterIps:
         return {key: PodFacts(tuple(map(tuple, tags)), *rest) for key, (tags, *rest) in unpack(value).items()}
 
     def set_lease(self, pods: Mapping[str, PodFacts] | None) -> None:
-        """Put the ClusterIPs into use; None ends that. Raises OSError if there is no room."""
+        """Start or renew the lease, which enables the ClusterIPs; None ends it. Raises OSError if the disk is full."""
         with self._writer.transaction() as txn:
             if pods is None:
                 changed = txn.delete(_ACTIVE, db=self.database)

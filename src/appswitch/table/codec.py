@@ -1,4 +1,7 @@
-"""Rows of the service table as bytes, and their keys in the order in which they are looked up."""
+"""Encodes the keys and rows of the service table.
+
+A key is virtual IP, protocol, port, host ID and instance number, so the instances of one service are adjacent.
+"""
 
 from __future__ import annotations
 
@@ -16,22 +19,22 @@ from appswitch.model.service import Service
 _PREFIX = struct.Struct("!16sBH")
 _KEY = struct.Struct("!16sBH8sQ")
 KEY_SIZE = _KEY.size
-#: Where a key has the host's id.
+#: The position of the host ID in a key.
 _HOST = slice(19, 27)
-#: The host id of this host's own rows.
+#: The host ID of this host's own rows.
 OWN = bytes(8)
 _FIELDS = tuple(field.name for field in fields(Service))
 _SETTERS = tuple(getattr(Service, name).__set__ for name in _FIELDS)
 
 
 def service_prefix(vip: bytes, port: int, proto: int) -> bytes:
-    """What the keys of all instances of one service begin with."""
+    """Return the common prefix of the keys of one service's instances."""
     return _PREFIX.pack(vip, proto, port)
 
 
 @lru_cache(maxsize=1024)
 def host_id(host: str) -> bytes:
-    """8 bytes that stand for a host in keys: zeros for this host, else from its member name."""
+    """Return the 8 bytes that identify a host in keys: zeros for this host, otherwise a hash of its member name."""
     return hashlib.sha256(host.encode()).digest()[:8] if host else OWN
 
 
@@ -40,12 +43,11 @@ def service_key(row: Service) -> bytes:
 
 
 def host_of_key(key: bytes) -> bytes:
-    """The host id in a service's key."""
+    """Return the host ID in a service's key."""
     return key[_HOST]
 
 
 def vip_of_key(key: bytes) -> bytes:
-    """The virtual IP in a service's key."""
     return key[:16]
 
 
@@ -54,21 +56,21 @@ def encode_service(row: Service) -> bytes:
 
 
 def read_service(value: bytes) -> Service:
-    """The row in these bytes."""
+    """Decode a row, without the cache of `decode_service`."""
     row = Service.__new__(Service)
-    # By its slots: the constructor of a frozen dataclass takes half as long again as all the rest.
+    # The slots are set directly, because a frozen dataclass's constructor takes 1.5 times as long as all the rest.
     for put, field in zip(_SETTERS, msgpack.unpackb(value, raw=False, use_list=False), strict=True):
         put(row, field)
     return row
 
 
-#: The same, cached by the bytes, because the same few are read at every connect. No more than stay in the processor's
-#: cache: with thousands, a row that is not among them costs half as much again as without this.
+#: A cached `read_service`, because every connect reads the same few rows. The size fits the processor's cache: with
+#: thousands of entries, a miss costs 50% more than having no cache.
 decode_service = lru_cache(maxsize=256)(read_service)
 
 
 def open_new_database(env: lmdb.Environment, name: bytes, *, make: bool) -> Any:
-    """One that released versions lack. It is None for a reader of their table, until a writer has made it."""
+    """Open a database that released versions lack. Return None to a reader until a writer has created it."""
     try:
         return env.open_db(name, create=make)
     except lmdb.NotFoundError:

@@ -1,4 +1,7 @@
-"""How far the kernel generator's maps follow the table. Those who change the table can wait for them."""
+"""Records which version of the service table the kernel generator's BPF maps reflect, so that writers can wait for it.
+
+The compiler process writes the maps and this file. The BPF hooks trust the maps only until a lease expires.
+"""
 
 from __future__ import annotations
 
@@ -10,17 +13,19 @@ from typing import NamedTuple
 
 from appswitch.table import changes
 
-#: Kinds of `changes`: somebody waits for the maps; the maps have been written, or a listener was closed.
+#: Kinds for `changes`. REQUEST: a process waits for the maps. DONE: they were written, or a listener was closed.
 REQUEST, DONE = "compile", "compiled"
-#: A kind of records: a host's gates that other hosts may connect to.
+#: The kind of record that lists a host's gates (listeners guarded by BPF) to which other hosts may connect.
 GATES = "gates"
-#: Seconds that anybody waits for the maps.
+#: The maximum number of seconds to wait for the maps.
 TIMEOUT = 2.0
 _FORMAT = struct.Struct("=QdQ")
 
 
 class Progress(NamedTuple):
-    """`version`: of the table. `valid_until`: the end of the hooks' lease. `ends`: the id of the sockets' storage."""
+    """The table's `version` in the maps, the expiry of the hooks' lease, and the ID of the socket storage map
+    (`ends`).
+    """
 
     version: int
     valid_until: float
@@ -28,7 +33,7 @@ class Progress(NamedTuple):
 
 
 def write(directory: str, progress: Progress) -> None:
-    """`directory`: the table's. Raises OSError."""
+    """Save the progress in the table's `directory`. Raises OSError if that fails."""
     fd = os.open(_path(directory), os.O_WRONLY | os.O_CREAT, 0o600)
     try:
         os.write(fd, _FORMAT.pack(*progress))
@@ -37,7 +42,7 @@ def write(directory: str, progress: Progress) -> None:
 
 
 def read(directory: str) -> Progress | None:
-    """None if no program uses the kernel generator."""
+    """Return the progress, or None if no program uses the kernel generator."""
     with suppress(OSError, struct.error), open(_path(directory), "rb", buffering=0) as file:
         return Progress(*_FORMAT.unpack(file.read(_FORMAT.size)))
     return None
@@ -49,13 +54,13 @@ def remove(directory: str) -> None:
 
 
 def is_behind(directory: str, version: int) -> bool:
-    """Whether hooks may still decide by an earlier version of the table."""
+    """Return whether the hooks may still decide by a table older than `version`."""
     progress = read(directory)
     return progress is not None and progress.version < version and time.monotonic() < progress.valid_until
 
 
 def wait(directory: str, version: int) -> None:
-    """Block until the hooks go by this version, or their lease has ended."""
+    """Block until the hooks use this version of the table, or their lease has expired."""
     changes.wake(directory, REQUEST)
     while is_behind(directory, version):
         time.sleep(0.005)

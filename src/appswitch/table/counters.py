@@ -1,4 +1,6 @@
-"""Counters of the switch: one small shared file a process, written without a lock, read by anyone."""
+"""The switch's counters. Each process writes its own small memory-mapped file without a lock; any process may read
+it.
+"""
 
 from __future__ import annotations
 
@@ -8,7 +10,7 @@ import struct
 
 from appswitch.linux.storage import reserve
 
-#: Name → what it counts. Add at the end only: the position is the place in the file.
+#: Each counter's description, by name. Add new ones only at the end, because the order is the layout of the file.
 MEANING = {
     "traps": "system calls trapped",
     "unix": "connections made over a Unix pair",
@@ -115,7 +117,7 @@ class Counters:
 
 
 def read(path: str) -> dict[str, int]:
-    """Raises OSError if the file cannot be read. A starting process's file is still empty: its counters are 0."""
+    """Return the counters in a file, all 0 if a starting process has not sized it yet. Raises OSError if unreadable."""
     size = _U64.size * len(PLACE)
     with open(path, "rb") as file:
         data = file.read(size).ljust(size, b"\0")

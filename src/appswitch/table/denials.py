@@ -1,4 +1,4 @@
-"""What policy has refused. A denial that repeats is counted in one record, which moves to the end."""
+"""Stores the recent policy denials for `appswitch denials`. A repeated denial updates one record, which moves last."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SAME = "client", "program", "tags", "service", "destination", "port", "rule"
 
 
 class Denials:
-    """On the environment of a `Table`."""
+    """The denials databases in the LMDB environment of a `Table`."""
 
     def __init__(self, env: Any, writer: Writer, *, make: bool) -> None:
         self._env, self._writer = env, writer
@@ -26,7 +26,7 @@ class Denials:
     def add(
         self, *, client: str, program: int, tags: Tags, service: str, destination: str, port: int, rule: str
     ) -> None:
-        """Left out if there is no room."""
+        """Record a denial. It is dropped if the disk is full."""
         values = client, program, [f"{key}={value}" for key, value in tags], service, destination, port, rule
         record: dict[str, Any] = dict(zip(_SAME, values, strict=True), time=time.time())
         digest = _digest(record)
@@ -43,7 +43,7 @@ class Denials:
                 cursor.delete()
 
     def all(self) -> list[dict[str, Any]]:
-        """Oldest first."""
+        """Return all denials, oldest first."""
         with self._env.begin() as txn:
             return [_read(value) for _, value in txn.cursor(self.database)]
 

@@ -1,4 +1,7 @@
-"""The DNS names that clients looked up to get outside addresses: a ring (`history`) that the relay writes."""
+"""Records the DNS names that clients resolved to outside addresses, so that listings of flows can show them.
+
+The relay writes them to a ring (`history.py`) in the table's directory.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ from appswitch.table import history
 log = logging.getLogger("appswitch.flows")
 
 _LAYOUT = history.Layout(0, 4096, 256 << 10)
-_FILE = "dns-names-1"  # the number is the format's
+_FILE = "dns-names-1"  # the number is the format version
 
 
 class Writer:
-    """`directory` is the table's."""
+    """Appends to the ring in the table's `directory`."""
 
     def __init__(self, directory: str) -> None:
         try:
@@ -33,18 +36,18 @@ class Writer:
         self._written: dict[tuple[str, bytes], str] = {}
 
     def add(self, client: str, address: bytes, name: str) -> None:
-        """`address` has 4 or 16 bytes."""
+        """Record that `client` resolved `name` to `address`, which has 4 or 16 bytes."""
         if self._written.get((client, address)) == name:
             return
         generation = self._ring.generation
         self._ring.add(now(), self._ring.describe((client, unpack(pack(str(ip_address(address)))), name)))
         if self._ring.generation != generation or len(self._written) >= _LAYOUT.records // 2:
-            self._written.clear()  # names that are still in use are written again
+            self._written.clear()  # so that names still in use are written again
         self._written[client, address] = name
 
 
 def read(directory: str) -> dict[tuple[str, str], str]:
-    """By client and address, the name that the client looked up last."""
+    """Map each client and address to the name that the client resolved last."""
     try:
         with open(f"{directory}/{_FILE}", "rb") as file:
             if os.fstat(file.fileno()).st_size != _LAYOUT.end:

@@ -1,4 +1,4 @@
-"""The record by which a host tells the others that it is drained as a whole. Released versions write none."""
+"""The replicated record by which a host announces that it is drained as a whole. Released versions write none."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ KIND = "drained"
 
 
 def announce(table: Table) -> None:
-    """Make this host's record agree with its mark. Raises OSError."""
+    """Write or delete this host's record to match its drain mark. Raises OSError if the disk is full."""
     table.records.put(KIND, "", DRAIN in table.marks.of(HOST) or None)
 
 
 def read(records: Records) -> set[str]:
-    """Member names; "" is this host."""
+    """Return the member names of the drained hosts, where "" is this host."""
     return {record.host for record in records.of_kind(KIND) if record.value is True}

@@ -1,8 +1,8 @@
-"""The ends of programs' connections, by SO_COOKIE.
+"""Tracks the *ends* of programs' connections by SO_COOKIE. An end is one side of a connection, as its program sees it.
 
-A cookie stays the same over dup, fork and SCM_RIGHTS and is never used again (socket(7)), so nothing has to be
-trapped to follow a socket. Ends are written through to a shared file: a restarted worker finds them again, and
-`appswitch ps --connections` reads them.
+A cookie stays the same across dup, fork and SCM_RIGHTS and is never reused (socket(7)), so no call must be trapped to
+follow a socket. Ends are written through to a shared file, from which a restarted worker recovers them and which
+`appswitch ps --connections` reads.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from appswitch.linux.storage import reserve
 
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5
 KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress"}
-#: Ends that are sockets of the host's own network.
+#: The kinds of ends that are sockets in the host's own network namespace.
 OF_HOST = (EGRESS, REMOTE, INGRESS)
 _SERVER, _CLOSED = 1, 2
 _FLAGS_AT = 14
 _RECORD = struct.Struct("=QIBBHHH16s16s12x")
 _COOKIE = struct.Struct("=Q")
 _FIRST_SLOTS = 4096
-#: Bytes of the file of ends at the beginning.
+#: The initial size in bytes of the file of ends.
 RESERVED = _FIRST_SLOTS * _RECORD.size
 
 Options = dict[tuple[int, int], bytes]
@@ -35,12 +35,12 @@ Options = dict[tuple[int, int], bytes]
 
 @dataclass(slots=True)
 class End:
-    """One end of a connection in a program's hands: what it must be told about itself.
+    """One end of a connection, with the addresses and state that its program must see.
 
-    `family` is what the program made (AF_INET, AF_INET6). `in_progress`: a non-blocking connect() was answered
-    EINPROGRESS and not yet asked for again. `closed`: disconnected by connect(AF_UNSPEC). `options`: what was
-    set at levels that the Unix socket does not know. `to`: the program of this host that a client was connected to, as
-    long as its worker lives; else 0. `slot`: its place in the file of ends, if it has one.
+    `family` is the one that the program asked for (AF_INET or AF_INET6). `in_progress` means that a non-blocking
+    connect() got EINPROGRESS and has not been repeated. `closed` means disconnected by connect(AF_UNSPEC). `options`
+    has the socket options that a Unix socket does not support. `to` is the local program that a client is connected to,
+    or 0; it is lost when the worker restarts. `slot` is the end's index in the file, or -1.
     """
 
     cookie: int
@@ -58,10 +58,12 @@ class End:
 
 
 class Ends:
-    """The ends that one worker knows, by cookie, kept in a shared file over its death."""
+    """The ends that one worker knows, by cookie. A shared file preserves them across the worker's restarts."""
 
     def __init__(self, path: str, live: Callable[[], set[int]]) -> None:
-        """`live` tells the cookies of all ends that still exist; asked only when the file is full."""
+        """Load the file at `path`. `live` returns the cookies of all existing sockets; it is called if the file is
+        full.
+        """
         self._live = live
         self._by_cookie: Final[dict[int, End]] = {}
         self._of_others: dict[int, End] = {}
@@ -80,12 +82,12 @@ class Ends:
         self.get = self._by_cookie.get
 
     def add(self, end: End, connected: bool = True) -> None:
-        """One that is not connected yet is so in the file: `note_closed` it otherwise when it is."""
+        """Add an end. Unless `connected`, the file has it as closed until `note_closed(cookie, False)` is called."""
         if not self._free:
             self._make_room()
         self._by_cookie[end.cookie] = end
         if not self._free:
-            return  # the disk is full: a worker after this one will not know it
+            return  # the disk is full, so a restarted worker will not know this end
         slot = self._free.pop()
         end.slot = slot
         _RECORD.pack_into(
@@ -103,7 +105,7 @@ class Ends:
         )
 
     def find(self, cookie: int, paths: Iterable[str]) -> End | None:
-        """An end that another worker made and that was passed to a program of ours: looked up in its file, once."""
+        """Look up an end that was passed from another worker's program in the files at `paths`, and cache it."""
         end = self._of_others.get(cookie)
         if end is None:
             for path in filter(os.path.exists, paths):
@@ -116,11 +118,13 @@ class Ends:
         return end
 
     def latest(self, most: int) -> Iterator[End]:
-        """Those that came last, the last first."""
+        """Return at most `limit` of the most recent ends, newest first."""
         return islice(reversed(self._by_cookie.values()), most)
 
     def newest(self, programs: set[int]) -> set[int]:
-        """The cookies of the last ends of each of these programs, which may have opened any number."""
+        """Return the cookies of the most recent ends of these programs, limited per program since it may have any
+        number.
+        """
         counts: Counter[int] = Counter()
         found = set()
         for end in reversed(self._by_cookie.values()):
@@ -130,7 +134,7 @@ class Ends:
         return found
 
     def note_closed(self, cookie: int, closed: bool = True) -> None:
-        """In the file: whether the next worker is to take this end for one that is not connected (any more)."""
+        """Record in the file whether a restarted worker must treat this end as not connected."""
         end = self._by_cookie.get(cookie)
         if end is not None and end.slot >= 0:
             at = end.slot * _RECORD.size + _FLAGS_AT
@@ -150,11 +154,12 @@ class Ends:
         return len(self._by_cookie)
 
     def forget_closed(self) -> None:
-        """Those that do not exist any more."""
+        """Remove the ends whose sockets no longer exist."""
         live = self._live()
         self.forget(*[cookie for cookie in self._by_cookie if cookie not in live])
 
     def _make_room(self) -> None:
+        """Remove closed ends, and double the file if it is still more than half full."""
         self.forget_closed()
         if len(self._free) < self._count // 2:
             try:
@@ -172,7 +177,7 @@ class Ends:
 
 
 def read_ends(path: str) -> Iterator[End]:
-    """The ends in a worker's file, dead ones among them: compare the cookies with sock_diag's."""
+    """Yield the ends in a worker's file, including closed ones. Compare the cookies with sock_diag to tell which."""
     with open(path, "rb") as file:
         data = file.read()
     for at in range(0, len(data) - _RECORD.size + 1, _RECORD.size):
@@ -182,7 +187,7 @@ def read_ends(path: str) -> Iterator[End]:
 
 
 def read_ends_among(path: str, cookies: set[int]) -> list[End]:
-    """Those of them that have one of these cookies."""
+    """Return the ends in a worker's file that have one of these cookies."""
     with open(path, "rb") as file:
         data = file.read()
     stored = memoryview(data).cast("Q")[:: _RECORD.size // 8].tolist()
@@ -195,5 +200,5 @@ def _unpack(data: bytes | mmap.mmap, at: int) -> End | None:
     if not cookie:
         return None
     server, closed = bool(flags & _SERVER), bool(flags & _CLOSED)
-    # in progress, for all that is known: a connect() that was not answered yet will be made again
+    # A client counts as in progress, because a connect() that was not answered yet will be repeated.
     return End(cookie, program, kind, family, server, (laddr, lport), (paddr, pport), not server, closed)

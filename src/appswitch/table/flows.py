@@ -1,7 +1,7 @@
-"""The last flows: a file beside the table for each process that decides.
+"""Stores the recent flows (outcomes of connects). Each process that decides has its own file beside the service table.
 
-It has one ring (`history`) for allowed flows and one for all others, so that a busy host keeps its few refusals. After
-them come totals for each service and verdict: a name, the sum of set-up times, and a count for each power of two.
+A file has one ring (`history.py`) for allowed flows and one for all others, so that a busy host keeps its few refusals.
+Totals for each service and verdict follow: a name, the sum of setup times, and a histogram by powers of two.
 """
 
 from __future__ import annotations
@@ -31,13 +31,17 @@ OF_OTHERS = Layout(OF_ALLOWED.end, 2048, 128 << 10)
 _NAME_SIZE, _TOTALS = 80, 512
 _TOTAL = struct.Struct(f"={_NAME_SIZE}s{VALUE_BITS + 2}Q")
 SIZE = OF_OTHERS.end + _TOTALS * _TOTAL.size
-#: The totals' service for destinations without a name, and for names that find no room.
+#: The service name in the totals for destinations without a name, and for names that do not fit.
 OTHER = "(other)"
-_PREFIX = "flows-1."  # the number is the format's
+_PREFIX = "flows-1."  # the number is the format version
 
 
 class Entry(NamedTuple):
-    """All that equal flows share. `total`: the word of their sum. `kept`: objects whose ids are its key."""
+    """The cached data for recording equal flows.
+
+    `reference` locates their description in `ring`, and `total` is the index of their sum in `Recorder.totals`.
+    `keep_alive` holds the objects whose id() is in the cache key.
+    """
 
     ring: history.Writer
     reference: int
@@ -46,7 +50,10 @@ class Entry(NamedTuple):
 
 
 class Recorder:
-    """One process's; `directory` is the table's. `began` is a time of linux.clock, 0 where none was taken."""
+    """Records one process's flows in the table's `directory`.
+
+    In its methods, `started_at` is the start of the connect by linux.clock, or 0 if it was not measured.
+    """
 
     def __init__(self, directory: str) -> None:
         try:
@@ -59,14 +66,14 @@ class Recorder:
         self.totals = self._names.cast("Q")
         self._places = {name: place for place, (name, _) in enumerate(_totals(self._names))}
         self._entries: dict[Hashable, Entry] = {}
-        #: One word that changes when all entries become void.
+        #: One word, read by the compiled core, that changes whenever all entries become invalid.
         self.generation = memoryview(bytearray(8)).cast("Q")
 
     def add(self, flow: Flow, began: int = 0) -> None:
         self._write(self._entry(flow), began)
 
     def add_many(self, flow: Flow, count: int) -> None:
-        """Equal flows without a set-up time."""
+        """Record `count` equal flows without a setup time."""
         ring, reference, total, _ = self._entry(flow)
         moment = now()
         for index in range(min(count, OF_ALLOWED.records)):
@@ -74,7 +81,7 @@ class Recorder:
         self.totals[total + 1] += count
 
     def reached(self, program: int, reach: Reach, row: Service, transport: str, began: int) -> None:
-        """As `add`, but quicker for a decision that is remembered."""
+        """Record a successful connect. This is faster than `add` when the decision `reach` is cached."""
         key = id(reach), id(row), transport
         entry = self._entries.get(key)
         if entry is None:
@@ -84,7 +91,7 @@ class Recorder:
         self._write(entry, began)
 
     def ended(self, program: int, reach: Reach, transport: str, began: int, row: Service, code: int) -> None:
-        """A connect to this instance has come to this errno, or 0."""
+        """Record a connect to the instance `row` that ended with the errno `code`, or 0."""
         if code:
             self.add(model.reached(program, reach, row, transport).ended(code), began)
         else:
@@ -115,6 +122,7 @@ class Recorder:
         return entry
 
     def _total(self, flow: Flow) -> int:
+        """Return the index in `totals` for a flow's service and verdict, allocating it if necessary."""
         name = f"{flow.verdict} {flow.service or OTHER}".encode()
         if name not in self._places and (len(name) > _NAME_SIZE or len(self._places) >= _TOTALS - len(VERDICTS)):
             name = f"{flow.verdict} {OTHER}".encode()
@@ -124,7 +132,7 @@ class Recorder:
 
 
 def _claim(directory: str) -> mmap.mmap:
-    """The first file that no living process writes. The mapping keeps the lock."""
+    """Lock and map the first file that no running process uses. The mapping keeps the lock."""
     numbers = itertools.count()
     while True:
         fd = os.open(f"{directory}/{_PREFIX}{next(numbers)}", os.O_RDWR | os.O_CREAT, 0o600)
@@ -157,17 +165,17 @@ def _files(directory: str) -> Iterator[int]:
 
 
 def is_complete(directory: str) -> bool:
-    """Has every process found room for its file?"""
+    """Return whether every process had the disk space for its file."""
     return all(os.path.getsize(path) == SIZE for path in _paths(directory))
 
 
 def read(directory: str, seen: dict[str, int], layouts: tuple[Layout, ...] = (OF_ALLOWED, OF_OTHERS)) -> list[Reading]:
-    """Descriptions are the fields of a `Flow`; values are microseconds, 0 where none were measured."""
+    """Read all rings. Descriptions are the fields of a `Flow`. Values are microseconds, or 0 if not measured."""
     return [history.read(fd, layout, seen) for fd in _files(directory) for layout in layouts]
 
 
 def totals(directory: str) -> dict[tuple[str, str], list[int]]:
-    """By service and verdict: the sum of microseconds, the flows without a time, and those below 2, 4, 8, … µs."""
+    """Map service and verdict to the sum of microseconds, the untimed flows, and the flows below 2, 4, 8, … µs."""
     found: dict[tuple[str, str], list[int]] = {}
     for fd in _files(directory):
         for name, numbers in _totals(os.pread(fd, SIZE, OF_OTHERS.end)):

@@ -1,4 +1,4 @@
-"""The open connections of a host's gateways: one small shared file for each process, locked while that lives."""
+"""Gauges of a host's open gateway connections. Each gateway process has a small shared file, locked while it runs."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _VALUES = struct.Struct("=QQ")
 
 
 class Gauges:
-    """This process's. `directory`: the switch's `state/`. On a full disk nobody sees them."""
+    """This process's gauges, in the switch's `state/` directory. If the disk is full they are kept only in memory."""
 
     def __init__(self, directory: str) -> None:
         self._memory: mmap.mmap | bytearray = bytearray(_VALUES.size)
@@ -36,13 +36,13 @@ class Gauges:
 
 
 def read(directory: str) -> dict[str, int]:
-    """By direction, summed over the current gateway and former ones."""
+    """Return the open connections by direction, summed over the current gateway and older ones that still run."""
     live = [values for _, values in _files(directory) if values]
     return {name: sum(values[index] for values in live) for index, name in enumerate(DIRECTIONS)}
 
 
 def _files(directory: str) -> Iterator[tuple[str, tuple[int, ...] | None]]:
-    """Each path with its values; None if its process has ended."""
+    """Yield each file's path and values. The values are None if its process has exited."""
     for name in glob(f"{_PREFIX}*", root_dir=directory):
         values = None
         with suppress(FileNotFoundError), open(path := f"{directory}/{name}", "rb") as file:

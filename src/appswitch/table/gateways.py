@@ -1,4 +1,7 @@
-"""Gateways and publications as records. One that is not of this form counts for nothing; lists may grow at the end."""
+"""Stores gateways and their published ports as replicated records (`records.py`).
+
+Malformed records are ignored. Extra items at the end of a list are ignored too, so that later versions can add fields.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from appswitch.model.service import PROTOCOLS, PeerEndpoint
 from appswitch.table.records import Records
 
 GATEWAY, PUBLICATION = "gateway", "publication"
-#: A kind of change (`table.changes`): a program has moved to another egress gateway.
+#: A kind for `table.changes`: a program has moved to another egress gateway.
 FAILOVER = "failover"
 
 
@@ -22,7 +25,7 @@ def put_gateway(records: Records, gateway: Gateway) -> None:
 
 
 def put_publications(records: Records, number: int, program: dict[str, Any] | None) -> None:
-    """Those of a program of this host, by its record in the table; None: it has ended."""
+    """Write the publications of a local program, given its record in the table. None deletes them."""
     options = program.get("options", {}) if program else {}
     if program and options.get("publish"):
         value = [program["name"], pack(program["vip"]), program["uid"], options["at"], options["publish"]]
@@ -32,7 +35,7 @@ def put_publications(records: Records, number: int, program: dict[str, Any] | No
 
 
 def gateways(records: Records, own: str) -> list[Gateway]:
-    """`own`: this host's member name."""
+    """Return the gateways of all hosts. `own_host` is this host's member name."""
     found = []
     for host, _, value in records.of_kind(GATEWAY):
         try:
@@ -54,7 +57,7 @@ def gateways(records: Records, own: str) -> list[Gateway]:
 
 
 def real_addresses(value: Any) -> list[str]:
-    """Where a gateway's record sends other hosts."""
+    """Return the addresses to which a gateway's record directs other hosts."""
     try:
         return [place.address[0] for item in value[4:6] if (place := _place(item))]
     except (TypeError, ValueError, LookupError):

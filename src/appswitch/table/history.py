@@ -1,10 +1,10 @@
-"""A ring of the last records of one writer, in a mapped file. Readers take no lock, and see what was overwritten.
+"""A ring buffer of one writer's recent records, in a mapped file. Readers take no lock, and detect overwritten data.
 
-    head          three words: records written, bytes of descriptions written, a random id
-    records       two words each: the time (linux.clock); a description's position << VALUE_BITS | a value
-    descriptions  a length of two bytes and MessagePack each; many records share one
+    head          four words: records written, bytes of descriptions written, a random ID, and one unused
+    records       two words each: the time (linux.clock), and a description's position << VALUE_BITS | a value
+    descriptions  a second ring of two-byte lengths, each followed by MessagePack; many records share one
 
-Words have 64 bits. native/flows.c writes records, too.
+Words have 64 bits. Flows, events and DNS names use such rings. native/flows.c also writes records.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ _POSITIONS = 1 << 64 - VALUE_BITS
 _COUNT, _WRITTEN, _ID, _FIRST = range(4)
 _HEAD = struct.Struct("=4Q")
 _RECORD = struct.Struct("=2Q")
-#: Characters that are kept of a text.
+#: Strings in a description are truncated to this many characters.
 _TEXT = 500
 
 
 class Layout(NamedTuple):
-    """Where a ring begins in its file, and its room for records and for bytes of descriptions."""
+    """A ring's offset in its file, its capacity in records, and its capacity in bytes of descriptions."""
 
     start: int
     records: int
@@ -43,7 +43,7 @@ class Layout(NamedTuple):
 
 
 class Writer:
-    """It goes on where the last writer of this memory has stopped."""
+    """Appends to a ring, continuing where the previous writer of that memory stopped."""
 
     __slots__ = ("_descriptions", "_records", "words")
 
@@ -54,17 +54,19 @@ class Writer:
 
     @property
     def generation(self) -> int:
-        """A description serves new records until this changes: by then half of the room is written anew."""
+        """A number that changes when half of the descriptions' space is rewritten. Older references must not be
+        reused.
+        """
         return self.words[_WRITTEN] // (len(self._descriptions) // 2)
 
     def describe(self, fields: Sequence[object]) -> int:
-        """Store a description; returns its reference."""
+        """Store a description, and return the reference that records use for it."""
         data = pack([_storable(field) if isinstance(field, str) else field for field in fields])
         data = len(data).to_bytes(2) + data
         room, position = len(self._descriptions), self.words[_WRITTEN]
         if position % room + len(data) > room:
             position += -position % room
-        self.words[_WRITTEN] = position + len(data)  # first: readers must not trust what is being overwritten
+        self.words[_WRITTEN] = position + len(data)  # first, so readers distrust what is overwritten
         self._descriptions[position % room : position % room + len(data)] = data
         return position % _POSITIONS << VALUE_BITS
 
@@ -82,7 +84,11 @@ def _storable(text: str) -> str:
 
 
 class Reading(NamedTuple):
-    """`records`: time, key in `descriptions` and value; oldest first. `lost`: those before them that were asked for."""
+    """The result of reading the ring `id`, to which `written` records have been added in all.
+
+    `records` has (time, key in `descriptions`, value), oldest first. `lost` counts requested ones that were
+    overwritten.
+    """
 
     id: str
     written: int
@@ -92,7 +98,7 @@ class Reading(NamedTuple):
 
 
 def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
-    """`seen`: by the rings' ids, how many records the reader has had."""
+    """Return the records that the reader has not seen. `seen` maps ring IDs to the number of records already read."""
     count, _, number, _ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
     name = f"{number:x}"
     wanted = min(count, max(0, seen.get(name, 0)))
@@ -101,7 +107,7 @@ def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
     data = os.pread(fd, layout.end - layout.start, layout.start)
     count_now, written, *_ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
     records, descriptions = [], {}
-    # The oldest place may be half written.
+    # The oldest slot may be half overwritten.
     for index in reversed(range(max(wanted, count_now + 1 - layout.records), count)):
         moment, word = _RECORD.unpack_from(data, 8 * _FIRST + index % layout.records * _RECORD.size)
         position = word >> VALUE_BITS

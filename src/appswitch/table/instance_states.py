@@ -1,6 +1,6 @@
-"""Why instances of this host are not simply up (model.states). The `state` of their rows follows from it.
+"""Stores the *marks* that say why this host's instances are not up, such as a drain or a failed check (model.states).
 
-Whoever writes a row need not know: the table sets its state in the same transaction.
+The `state` of each row is derived from the marks in the same transaction, so writers of rows need not know them.
 """
 
 from __future__ import annotations
@@ -19,7 +19,10 @@ from appswitch.table.writing import Writer
 
 
 class Marks:
-    """On the environment of a `Table`. `keys_of` gives the keys of a program's rows, or for None of all programs'."""
+    """The marks database in the LMDB environment of a `Table`.
+
+    `keys_of` returns the keys of a program's rows, or of all local rows for None.
+    """
 
     def __init__(
         self,
@@ -37,16 +40,18 @@ class Marks:
         self._marks = env.open_db(b"marks", create=make)
 
     def of(self, program: int) -> dict[str, Mark]:
-        """By cause."""
+        """Return a program's marks by cause."""
         with self._env.begin() as txn:
             return self._of(program, txn)
 
     def reason(self, row: Service) -> str | None:
-        """Why it is in its state, as far as this host knows."""
+        """Return the reason for a row's state, or None if there is none or the row is another host's."""
         return None if row.remote else most_severe(self.of(HOST), self.of(row.program), row.instance).reason or None
 
     def put(self, programs: Iterable[int], cause: str, mark: Mark | None) -> None:
-        """None takes the mark away. OSError when there is no room; nothing is changed then."""
+        """Set the programs' mark for a cause; None removes it. Raises OSError, changing nothing, if the disk is
+        full.
+        """
         changed: dict[bytes, list[Event]] = {}
         with self._writer.transaction() as txn:
             for program in programs:
@@ -66,7 +71,7 @@ class Marks:
             changes.wake(self._env.path(), CHECK)
 
     def applied(self, row: Service, txn: Any) -> Service:
-        """A row of this host with the state that it has now."""
+        """Return a local row with the state that its marks give it."""
         state = most_severe(self._of(HOST, txn), self._of(row.program, txn), row.instance).state
         return row if state == row.state else replace(row, state=state)
 
@@ -74,6 +79,7 @@ class Marks:
         txn.delete(_key(program), db=self._marks)
 
     def _rewrite(self, key: bytes, txn: Any) -> list[Event]:
+        """Update the state of the row at `key`, and return the resulting events."""
         before = read_service(txn.get(key, db=self._services))
         row = self.applied(before, txn)
         if row is not before:

@@ -1,4 +1,8 @@
-"""What a name means to one client, now that containers' names may be scoped by their project or namespace."""
+"""Resolves a name for a particular client, for DNS answers and for queries.
+
+The client matters because a container's name may be scoped by its Compose project or namespace (`db.shop` for `db`),
+and because containers that their engine keeps apart must not see each other's names.
+"""
 
 from __future__ import annotations
 
@@ -15,20 +19,20 @@ from appswitch.table.store import Table
 
 
 class Match(NamedTuple):
-    """A full name, and its virtual IP."""
+    """A full name and its virtual IP."""
 
     name: str
     vip: bytes
 
 
 def vip_for(table: Table, name: str, client: Identity, container: Container | None) -> bytes | None:
-    """`Table.vip_of` for this client. None if the name is unknown or ambiguous."""
+    """Return the virtual IP of a name for this client, or None if the name is unknown or ambiguous."""
     found = matches(table, name, client, container)
     return found[0].vip if len(found) == 1 else None
 
 
 def matches(table: Table, name: str, client: Identity, container: Container | None) -> list[Match]:
-    """The name in the client's project, else the name itself, else the scoped containers that it is short for.
+    """Look up the name in the client's project, then as it is, then as the short name of scoped containers.
 
     More than one match means that the name is ambiguous.
     """
@@ -37,7 +41,7 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
     by_vip = {
         each.vip: Match(each.name, each.vip)
         for each in table.sandboxes.called(name)
-        # In Kubernetes a container's name is no address: it must not stand in for a missing Service.
+        # In Kubernetes a container's name is not an address, so it must not stand in for a missing Service.
         if not (each.pod and container is not None and container.in_pod and container.plain)
         and not _is_strangers(container, each)
         and _may_reach(table, client, each)
@@ -47,7 +51,9 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
 
 
 def overrides_engine(table: Table, name: str, client: Identity, container: Container) -> bool:
-    """Whether a name that the engine knows too must lead to its virtual IP, for balancing, health or other hosts."""
+    """Return whether a name that the engine also knows must resolve to its virtual IP: for balancing, health or
+    peers.
+    """
     found = None if container.in_pod else _exact(table, name, client, container)
     own = table.sandboxes.of(container)
     if found is None or own is None:
@@ -69,6 +75,7 @@ def _networks(sandbox: Sandbox) -> set[str]:
 
 
 def _exact(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
+    """Look up the name in the client's project, and then as it is. Skip names that are hidden from the client."""
     projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
     for full in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
         vip = table.vip_of(full)
@@ -82,7 +89,7 @@ def _exact(table: Table, name: str, client: Identity, container: Container | Non
 
 
 def _may_answer_to(table: Table, short_name: str, claimants: Iterable[tuple[str, int]]) -> bool:
-    """Whether the owners grant the name to all these hosts and user IDs."""
+    """Return whether the policy's owners grant the name to all these hosts and user IDs."""
     owners = table.policy.owners()
     return not owners or not any(owners.name_refusal(table.policy.claimant(*each), [short_name]) for each in claimants)
 
@@ -92,13 +99,14 @@ def _claimants(table: Table, vip: bytes) -> Iterator[tuple[str, int]]:
 
 
 def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:
+    """Return whether a container must not see the names of this virtual IP."""
     holders = table.sandboxes.under(vip)
     strangers = bool(container.access and holders) and all(_is_strangers(container, each) for each in holders)
     return strangers or _is_separated(table, client, vip)
 
 
 def _is_strangers(container: Container | None, target: Sandbox) -> bool:
-    """Whether it is another project's, and only one of the two has a scoped name. Then no network keeps them apart."""
+    """Return whether `target` is in another project and only one side is scoped, so that no tags separate them."""
     if container is None or not (container.plain and target.plain and container.owner and target.owner):
         return False
     return container.owner != target.owner and bool(container.access) != bool(
@@ -107,7 +115,7 @@ def _is_strangers(container: Container | None, target: Sandbox) -> bool:
 
 
 def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
-    """Whether the engines' networks keep the client from everything under a virtual IP."""
+    """Return whether the engines' networks separate the client from everything at a virtual IP."""
 
     def all_apart(servers: list[Tags]) -> bool:
         return all(engine_tags.isolation_reason(client.tags, tags) is not None for tags in servers)
@@ -120,7 +128,7 @@ def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
 
 
 def _may_reach(table: Table, client: Identity, target: Sandbox) -> bool:
-    """Groups and networks allow it, or the policy allows one of its ports."""
+    """Return whether the networks allow the connection, and either the groups or the policy for some port do."""
     if target.vip == client.vip:
         return True
     if engine_tags.isolation_reason(client.tags, target.tags) is not None:

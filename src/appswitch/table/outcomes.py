@@ -1,4 +1,4 @@
-"""Records what became of a connection: its flow and, if policy denied or audited it, the entry in `denials`."""
+"""Records the outcome of a connection: its flow, its counter and, if policy denied or audited it, a `denials` entry."""
 
 from __future__ import annotations
 
@@ -23,7 +23,9 @@ _Address = tuple[bytes, int]
 
 
 class Outcomes(Recorder):
-    """One per process. `count` increments a counter. `program` is the client's number on this host, or 0."""
+    """One process's recorder. `count` increments a counter. In methods, `program` is the local client's number, or
+    0.
+    """
 
     def __init__(self, table: Table, count: Callable[[str], object]) -> None:
         super().__init__(table.directory)
@@ -39,14 +41,14 @@ class Outcomes(Recorder):
         began: int = 0,
         program: int = 0,
     ) -> None:
-        """Count and list a denial. Pass no `flow` if only the client's host is to list one."""
+        """Count and store a denial. Omit `flow` if only the client's host should record one."""
         self._count("denied")
         if flow is not None:
             self.add(flow.to_part(service).denied(rule), began)
         _list(self._table, client, (flow.program or 0) if flow else program, service, to, rule)
 
     def audit(self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address) -> None:
-        """List a connection if an `audit` rule allowed it; equal ones at most once a second."""
+        """Store a connection among the denials if an `audit` rule allowed it. Equal ones are stored once a second."""
         if verdict.audit:
             _list_audit(int(time.monotonic()), self._table, client, program, service, to, verdict.rule)
 
@@ -70,23 +72,23 @@ class Outcomes(Recorder):
         self.add(flow, began)
 
     def named(self, client: Party, source: bytes) -> Party:
-        """Another host's client, with the name to record it under. Version 0.1.0 sends no name."""
+        """Return a remote client with a name to record it under, because version 0.1.0 sends none."""
         names = self._table.names_of(vip_behind(source)) if client.groups_only else None
         return client._replace(name=names[0] if names else client.name or unpack(source))
 
     def admit_outsider(
         self, address: bytes, rows: list[Service], rule_prefix: str = "", *, per_datagram: bool = False
     ) -> list[Service]:
-        """The instances that policy lets an outside client reach. If it allows none, that is recorded.
+        """Return the instances that policy lets an outside client reach. If there are none, record the denial.
 
-        A check that repeats `per_datagram` is listed, but adds neither a flow nor a count.
+        With `per_datagram` the check repeats for each packet, so the denial is stored without a flow or a count.
         """
         return self.admit(outsider(address), rows, rule_prefix, per_datagram=per_datagram)
 
     def admit(
         self, client: Party, rows: list[Service], rule_prefix: str = "", *, per_datagram: bool = False
     ) -> list[Service]:
-        """As `admit_outsider`, also for a container that has come over its engine's network."""
+        """Like `admit_outsider`, but for any party, such as a container that connected over its engine's network."""
         access = self._table.policy.access()
         if (access.policy is None and client.outside) or not rows:
             return rows
@@ -99,7 +101,7 @@ class Outcomes(Recorder):
         return allowed
 
     def deny_at(self, client: Party, row: Service, rule: str, *, per_datagram: bool = False) -> None:
-        """Record that a client which is no program of this host was denied this instance."""
+        """Record that a client that is not a local program was denied access to the instance `row`."""
         denial = row.label or unpack(row.vip), (row.vip, row.port), rule
         if per_datagram:
             _list(self._table, client, 0, *denial)
@@ -111,6 +113,7 @@ class Outcomes(Recorder):
 def _list_audit(
     second: int, table: Table, client: Party, program: int, service: str | None, to: _Address, rule: str
 ) -> None:
+    """Store an audit entry. The cache, whose key includes `second`, suppresses repeats within a second."""
     _list(table, client, program, service or unpack(to[0]), to, f"audit: allowed by {rule}")
 
 

@@ -1,4 +1,4 @@
-"""The owners of the policy in force, and the addresses that owned names have now."""
+"""Stores the [[owner]] entries of the policy in force, and the addresses that owned names currently have."""
 
 from __future__ import annotations
 
@@ -19,7 +19,10 @@ _ENTRIES, _HELD = b"owners", b"owners-held/"
 
 
 class StoredOwners:
-    """Keeps its keys in the policy's `database`. Released versions ignore them. `claimant`: see `PolicyTable`."""
+    """Keeps owners in the policy's `database`, under keys that released versions ignore.
+
+    `claimant` is `PolicyTable.claimant`.
+    """
 
     def __init__(
         self, database: Any, claims: Claims, generations: Generations, claimant: Callable[[str, int], Party]
@@ -30,7 +33,7 @@ class StoredOwners:
         claims.on_settled = self._on_settled
 
     def read(self, txn: Any) -> Owners:
-        """The same object until the entries or the addresses change."""
+        """Return the owners. The same object is returned until the entries or the addresses change."""
         entries = self._read_entries(txn)
         held = self._held(txn) if entries else {}
         if self._last.entries is not entries.entries or self._last.held != held:
@@ -38,12 +41,12 @@ class StoredOwners:
         return self._last
 
     def title(self, txn: Any) -> str | None:
-        """Of the policy that they were written for; None if a released version has written the table."""
+        """Return the title of the policy that the owners belong to, or None if a released version wrote the table."""
         packed = txn.get(_ENTRIES, db=self._database)
         return None if packed is None else str(unpack(packed)[0])
 
     def put(self, title: str, owners: Owners, txn: Any) -> bool:
-        """Whether the entries have changed."""
+        """Store the owners of the policy `title`. Return whether the entries changed."""
         before = self._read_entries(txn)
         txn.put(_ENTRIES, pack([title, str(owners.network), owners.entries]), db=self._database)
         if before.entries == owners.entries:
@@ -65,6 +68,7 @@ class StoredOwners:
         return NO_OWNERS if packed is None else self._entries
 
     def _held(self, txn: Any) -> dict[bytes, list[str]]:
+        """Return the owned names that currently resolve to each address."""
         found, cursor = {}, txn.cursor(self._database)
         for key, value in cursor if cursor.set_range(_HELD) else ():
             if not key.startswith(_HELD):
@@ -73,6 +77,7 @@ class StoredOwners:
         return found
 
     def _on_settled(self, vip: bytes, admitted: Sequence[Claim], txn: Any) -> None:
+        """Update the owned names of a virtual IP after its claims have changed."""
         if not (owners := self._read_entries(txn)):
             return
         own = self._claims.own_name(txn)
@@ -88,4 +93,4 @@ class StoredOwners:
             txn.delete(_HELD + vip, db=self._database)
         else:
             txn.put(_HELD + vip, value, db=self._database)
-        self._generations.all_changed(txn)  # it concerns the address as a client too
+        self._generations.all_changed(txn)  # it also affects clients that have this address

@@ -1,7 +1,7 @@
-"""Telling the router at once what a writer of the table has changed: a datagram with the keys, or none.
+"""Notifies the router (the process that replicates the table to other hosts) of a write, by a datagram with the keys.
 
-It costs a writer microseconds, never blocks it and never fails it. The router makes up for what was lost, by
-comparing when the table's version has moved.
+This takes microseconds, and never blocks or fails. The router recovers from a lost datagram by comparing everything
+when the table's version has changed.
 """
 
 from __future__ import annotations
@@ -12,28 +12,28 @@ from collections.abc import Sequence
 from appswitch.table.codec import pack, unpack
 
 NAME = "router.sock"
-#: In place of a key: one of this host's records has changed.
+#: Sent in place of a key when one of this host's records has changed.
 RECORDS = b"records"
-#: More keys than this are not listed: the router compares everything then.
+#: If more keys than this have changed, none are sent, and the router compares everything.
 KEYS = 200
 _FLAGS = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
 class Poke:
-    """Sends to the router whose socket is `path`; there may be none."""
+    """Sends notifications to the router's socket at `path`, which need not exist."""
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._socket: socket.socket | None = None
 
     def __call__(self, keys: Sequence[bytes]) -> None:
-        """These keys of services, or virtual IPs of claims, have new values or none."""
+        """Report that these keys of services, or virtual IPs of claims, were written or deleted."""
         try:
             if self._socket is None:
                 self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
             self._socket.sendto(pack(keys if len(keys) <= KEYS else []), _FLAGS, self._path)
         except OSError:
-            pass  # no router, or a busy one: it compares
+            pass  # there is no router, or it is busy and will compare later
 
     def close(self) -> None:
         if self._socket is not None:
@@ -41,5 +41,5 @@ class Poke:
 
 
 def read(datagram: bytes) -> list[bytes]:
-    """The keys in a datagram; empty: compare everything."""
+    """Return the keys in a notification. An empty list means that everything must be compared."""
     return [bytes(key) for key in unpack(datagram)]

@@ -1,4 +1,4 @@
-"""The policy that holds on this host, compiled, for every process that decides."""
+"""Stores the compiled policy that is in force on this host, for all processes that make access decisions."""
 
 from __future__ import annotations
 
@@ -19,18 +19,18 @@ from appswitch.table.owners import StoredOwners
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer
 
-#: A kind of records: the names of users, by their numbers.
+#: The kind of record that maps a host's user IDs to names.
 USERS = "users"
 #: The key, among USERS, of a host's capabilities. 0.2.0 takes any value there to mean that the host knows policies.
 #: With one record for both, a host is never mistaken for 0.2.0 while its records arrive or the policy gate is closed.
 CAPABILITIES = ""
-#: Who watches this kind (`changes`) is woken when established connections are to be judged again.
+#: A kind for `changes`: established connections must be checked against the policy again.
 CUT = "policy-cut"
 _HEAD, _RULES = b"head", b"rules"
 
 
 class PolicyTable:
-    """On the environment of a `Table`."""
+    """The policy database in the LMDB environment of a `Table`."""
 
     def __init__(
         self,
@@ -51,7 +51,7 @@ class PolicyTable:
         records.in_transaction[USERS] = generations.all_changed
 
     def access(self) -> Access:
-        """The same object, for a microsecond or two, until the policy or something that it asks about changes."""
+        """Return the current `Access`. It is cached until the policy or an input changes, so this takes 1 or 2 µs."""
         with self._env.begin() as txn:
             generation = self._generations.of_all(txn)
             if generation != self._as_of:
@@ -65,7 +65,7 @@ class PolicyTable:
         return self._access
 
     def owners(self) -> Owners:
-        """Those of `access`, without the cost of loading the rules. The same object until they change."""
+        """Return the policy's owners without loading its rules. They are cached until they change."""
         with self._env.begin() as txn:
             generation = self._generations.of_all(txn)
             if generation != self._owners_as_of:
@@ -73,22 +73,22 @@ class PolicyTable:
         return self._owners
 
     def lacks_owners(self) -> bool:
-        """Whether a release that ignores owners has put the policy in force, before an upgrade."""
+        """Return whether the policy was stored, before an upgrade, by a release that ignores owners."""
         with self._env.begin() as txn:
             head = txn.get(_HEAD, db=self.database)
             return head is not None and unpack(head)[1] != self._stored_owners.title(txn)
 
     def claimant(self, host: str, uid: int) -> Party:
-        """A user of a host ("": this one), as owners see it."""
+        """Return the party that owners check for a user of a host ("" for this one)."""
         return Party(uid=uid, user=self._user_name(host, uid), host=host or self.host())
 
     def host(self) -> str:
-        """The name by which the policy selects this host."""
+        """Return the name by which the policy selects this host."""
         with self._env.begin() as txn:
             return self._host(txn)
 
     def put(self, title: str, rules: bytes, default: str, default_line: int, owners: Owners = NO_OWNERS) -> bool:
-        """Enforce `rules` (of `compile_rules`); False if they were in force already. Raises OSError without room."""
+        """Enforce `rules`, from `compile_rules`. Return False if unchanged. Raises OSError if the disk is full."""
         with self._writer.transaction() as txn:
             if not self._stored_owners.put(title, owners, txn) and txn.get(_RULES, db=self.database) == rules:
                 _, *head = unpack(txn.get(_HEAD, db=self.database))

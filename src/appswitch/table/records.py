@@ -1,6 +1,7 @@
-"""Records: small values that a host tells all members, by kind and key. They go when their host does.
+"""Records: small values, stored by kind and key, that a host replicates to all members. They vanish with their host.
 
-A value is whatever MessagePack holds. Another host's may be of any form: who reads one checks it.
+A value is anything that MessagePack can encode. Another host's value may be malformed, so every reader must validate
+it.
 """
 
 from __future__ import annotations
@@ -13,9 +14,9 @@ from appswitch.table import changes
 from appswitch.table.codec import host_id, pack, unpack
 from appswitch.table.writing import Writer
 
-#: Bytes of a key and of a packed value.
+#: The maximum sizes in bytes of a key and of a packed value.
 KEY_MOST, VALUE_MOST = 200, 65_000
-#: A kind of record: the switch is going down while programs run, and the next one will adopt them.
+#: A kind of record, which says that the switch is going down while programs run, and the next one will adopt them.
 STANDBY = "standby"
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
@@ -24,7 +25,7 @@ Name = tuple[str, str]
 
 
 class Record(NamedTuple):
-    """`host`: its author; "" is this one."""
+    """One record. `host` is its author, or "" for this host."""
 
     host: str
     key: str
@@ -36,20 +37,22 @@ def is_name(kind: str, key: str) -> bool:
 
 
 class Records:
-    """On the environment of a `Table` in `directory`. `tell_router` is called when one of this host's has changed."""
+    """The records database of the `Table` in `directory`. `notify_router` is called after a local record changes."""
 
     def __init__(
         self, env: Any, directory: str, writer: Writer, tell_router: Callable[[], None], *, make: bool
     ) -> None:
         self._env, self._directory, self._writer, self._tell_router = env, directory, writer, tell_router
         self.database = env.open_db(b"records", create=make)
-        #: By kind: called with the transaction that changes such a record.
+        #: Hooks by kind, called once with each transaction that changes records of that kind.
         self.in_transaction: dict[str, Callable[[Any], None]] = {}
-        #: By kind: called for each such record with its host, its key, the values before and after, the transaction.
+        #: Hooks by kind, called for each changed record with its host, key, old value, new value and the transaction.
         self.on_change: dict[str, Callable[[str, str, Any, Any, Any], None]] = {}
 
     def put(self, kind: str, key: str, value: Any) -> None:
-        """Write one of this host's; None deletes it. ValueError when it is too large, OSError without room."""
+        """Write a local record; None deletes it. Raises ValueError if it is too large, and OSError if the disk is
+        full.
+        """
         packed = None if value is None else pack(value)
         if not is_name(kind, key) or len(packed or b"") > VALUE_MOST:
             raise ValueError(f"no record can be of kind {kind!r} with such a key and value")
@@ -57,7 +60,7 @@ class Records:
             self._tell_router()
 
     def get(self, kind: str, key: str, host: str = "") -> Any:
-        """Its value; None when there is none."""
+        """Return a record's value, or None if there is none."""
         with self._env.begin() as txn:
             return _value(txn.get(_key(kind, key, host), db=self.database))
 
@@ -65,7 +68,7 @@ class Records:
         return txn.get(_key(kind, key, host), db=self.database) is not None
 
     def of_kind(self, kind: str) -> list[Record]:
-        """Those of all hosts, this one's first."""
+        """Return the records of one kind from all hosts, this host's first."""
         return [Record(host, key, unpack(value)) for host, _, key, value in self._below(f"{kind}/".encode())]
 
     def watch(self, kind: str) -> changes.Watcher:
@@ -74,7 +77,7 @@ class Records:
     # for the router
 
     def of_host(self, host: str) -> dict[Name, bytes]:
-        """Packed."""
+        """Return the packed values of all records of one host."""
         wanted = host_id(host)
         with self._env.begin() as txn:
             keys = txn.cursor(self.database).iternext(values=False)
@@ -85,7 +88,7 @@ class Records:
         return {host for host, *_ in self._below(b"")}
 
     def apply(self, host: str, values: Mapping[Name, bytes | None]) -> bool:
-        """Write a host's packed values; None deletes one. Whether anything has changed."""
+        """Write a host's packed values; None deletes one. Return whether anything changed."""
         changed = set()
         with self._writer.transaction() as txn:
             for (kind, key), value in values.items():

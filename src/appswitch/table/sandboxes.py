@@ -1,4 +1,7 @@
-"""The sandboxes of all hosts (`sandbox`): one record each, and an index by address, virtual IP and alias."""
+"""Stores the sandboxes of all hosts: the network namespaces that engines made for containers or pods.
+
+Each is a replicated record (`records.py`), and is indexed here by address, virtual IP and alias.
+"""
 
 from __future__ import annotations
 
@@ -17,14 +20,14 @@ from appswitch.table.generations import Generations
 from appswitch.table.records import Records
 from appswitch.table.writing import Writer
 
-#: The kind of the records. Their key is the sandbox's id.
+#: The kind of the records. Their key is the sandbox's ID.
 KIND = "sandbox"
 _ADDRESS, _VIP, _ALIAS = b"a", b"v", b"n"
 _MAX_ALIAS = 200
 
 
 class Sandboxes:
-    """On the environment of a `Table`. `program` gives the table's record of one of this host's programs."""
+    """The sandbox index in the LMDB environment of a `Table`. `program` returns the record of a local program."""
 
     def __init__(
         self,
@@ -42,7 +45,7 @@ class Sandboxes:
         records.on_change[KIND] = self._changed
 
     def put(self, id_: int, found: Sandbox | None) -> None:
-        """Write one of this host's; None deletes it. Raises OSError if there is no room."""
+        """Write a local sandbox; None deletes it. Raises OSError if the disk is full."""
         self._records.put(KIND, str(id_), found and found.value())
 
     def get(self, id_: int, host: str = "") -> Sandbox | None:
@@ -55,23 +58,24 @@ class Sandboxes:
         return None if container is None else self.get(container.sandbox)
 
     def at(self, address: bytes, viewer: Sandbox | None) -> Sandbox | None:
-        """The one that an engine's address means to the viewer (None: a program of this host)."""
+        """Return the sandbox that an engine's address means to a client in `viewer` (None outside containers)."""
         return sandbox.sandbox_at(self._below(_ADDRESS + address), address, viewer)
 
     def addresses(self, txn: Any) -> set[bytes]:
-        """All that engines have given out."""
+        """Return the addresses of all sandboxes."""
         keys = txn.cursor(self.database).iternext(values=False)
         return {key[1:17] for key in takewhile(lambda key: key.startswith(_ADDRESS), keys)}
 
     def under(self, vip: bytes) -> list[Sandbox]:
+        """Return the sandboxes with this virtual IP."""
         return self._below(_VIP + vip)
 
     def called(self, alias: str) -> list[Sandbox]:
-        """Those with a container that would have this name if names were flat."""
+        """Return the sandboxes with a container whose unscoped name is `alias`."""
         return self._below(_alias_key(alias))
 
     def owns(self, found: Sandbox, row: Service) -> bool:
-        """Whether the row is one of its programs'. Of another host's sandbox the execs are not known."""
+        """Return whether `row` belongs to a program in the sandbox. Execs into another host's sandbox are not known."""
         if row.host != found.host:
             return False
         if program_of(row.instance) in found.programs:
@@ -81,7 +85,9 @@ class Sandboxes:
     def visible(
         self, client: Identity, container: Container | None, rows: Iterable[Service], destination: bytes
     ) -> list[Service]:
-        """Of the rows under the client's own virtual IP, those that it reaches at that address or on loopback."""
+        """Filter the rows at the client's own virtual IP to those that it can reach at `destination`, such as
+        loopback.
+        """
         own = self.of(container) if container is not None and container.private else None
         by_vip = not addresses.is_loopback(destination) and destination != addresses.OWN_LINK
         if container is not None and container.private:
@@ -117,6 +123,7 @@ class Sandboxes:
         return [each for each in found if each is not None]
 
     def _changed(self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True) -> None:
+        """Update the index for a record that has changed."""
         old, new = Sandbox.from_record(host, before), Sandbox.from_record(host, after)
         suffix = host_id(host) + key.encode()
         for found in filter(None, (old, new)):
@@ -130,7 +137,7 @@ class Sandboxes:
                 else:
                     txn.delete(prefix + suffix, db=self.database)
         if not host and old and new and old.attachments != new.attachments:
-            self._generations.all_changed(txn)  # whatever was decided for its programs as clients
+            self._generations.all_changed(txn)  # invalidates the decisions for its programs as clients
 
 
 def _alias_key(alias: str) -> bytes:

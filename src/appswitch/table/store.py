@@ -1,8 +1,8 @@
 """The service table: an LMDB environment in the run directory, mapped by every process of the switch.
 
-Workers write the rows of their programs, the supervisor the programs and names, the router the rows of other hosts;
-anyone reads, without a lock. A host is the only author of its rows: what is written here of other hosts' rows comes
-from them. Nothing is synced to disk: the run directory dies with the host, and so do the programs.
+Workers write their programs' rows, the supervisor writes programs and names, and the router writes the rows that other
+hosts send. Each host is the only author of its rows. Readers take no lock. Nothing is synced to disk, because neither
+the run directory nor the programs survive a reboot.
 """
 
 from __future__ import annotations
@@ -50,18 +50,18 @@ from appswitch.table.trust import RECORD_KINDS, TrustTable
 from appswitch.table.writing import Writer, no_room
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
-#: Rows of other hosts written in one transaction: so long others wait for the write lock, a millisecond of work.
+#: Rows per transaction in a large write. Other writers wait meanwhile, for about a millisecond.
 AT_ONCE = 64
 
-#: Bytes on disk that a table begins with; and so many of its lock file: enough for the readers below.
+#: The bytes reserved on disk for a new table, and for its lock file (enough for `max_readers` below).
 RESERVED, _LOCK_FILE = 1 << 20, 40 << 10
 _ID = struct.Struct("!Q")
 
 
 def make(path: str) -> None:
-    """Make an empty table in this directory, with room for some thousand rows that nobody else can take. OSError.
+    """Create an empty table in `path`, and reserve disk space for some thousand rows. Raises OSError if that fails.
 
-    Otherwise a full disk would keep rows from being removed, too, and end who touches LMDB's lock file by SIGBUS.
+    Without the reserve, a full disk would even prevent deleting rows, and touching LMDB's lock file would raise SIGBUS.
     """
     reserve(os.path.join(path, "lock.mdb"), _LOCK_FILE)
     try:
@@ -72,7 +72,7 @@ def make(path: str) -> None:
 
 
 def read_programs(path: str) -> list[dict[str, Any]]:
-    """The programs' records in a table of any version, which may lack today's other parts. Raises lmdb.Error."""
+    """Return the programs' records from a table of any version, even one without newer databases. Raises lmdb.Error."""
     with lmdb.open(path, max_dbs=1, readonly=True) as env:
         programs = env.open_db(b"programs", create=False)
         with env.begin(db=programs) as txn:
@@ -80,12 +80,15 @@ def read_programs(path: str) -> list[dict[str, Any]]:
 
 
 class Table:
-    """One process's handle on the table. Not to be carried over fork(): open another in the child."""
+    """One process's handle on the table. It must not be used after fork(): open another in the child.
+
+    In arguments, the host "" is this host.
+    """
 
     def __init__(self, path: str, *, readonly: bool = False) -> None:
         self.directory = os.path.abspath(path)
         if not readonly and not os.path.isdir(path):
-            with suppress(OSError):  # lmdb reports it; it would create the directory with the files' mode
+            with suppress(OSError):  # lmdb reports a failure; it would create the directory with the files' mode
                 os.mkdir(path, 0o700)
         self._env: Final = lmdb.open(
             path,
@@ -100,12 +103,12 @@ class Table:
             max_spare_txns=4,
             mode=0o600,
         )
-        self._env.reader_check()  # places of readers that were killed
+        self._env.reader_check()  # frees the slots of readers that were killed
         make = not readonly
-        # pages, half of all: what changes is written anew before the old is free
+        # The table is full at half of its pages, because LMDB writes changed pages before it frees the old ones.
         self._full_at = self._env.info()["map_size"] // self._env.stat()["psize"] // 2
         self._services = self._env.open_db(b"services", create=make)
-        #: Keys of this host's services after their programs' numbers: few among many.
+        #: An index of this host's services, which are few among many. A key is the program's number plus the row's key.
         self._own = self._env.open_db(b"own", create=make)
         self._programs = self._env.open_db(b"programs", create=make)
         self._generations = Generations(self._env, make=make)
@@ -139,17 +142,17 @@ class Table:
                 self._generations.is_dirty = self._generations.is_all_dirty = False
 
     def version(self) -> int:
-        """The number of the last write: what was read under the same number is still so."""
+        """Return the ID of the last write. Anything read at the same version is still valid."""
         with self._env.begin() as txn:
             return int(txn.id())
 
     def generation(self, vip: bytes) -> int:
-        """The number of a write since which no service or claim under this virtual IP has changed."""
+        """Return a number that changes whenever a service or claim at this virtual IP may have changed."""
         with self._env.begin() as txn:
             return self._generations.of(vip, txn)
 
     def address_generations(self, more: Iterable[bytes] = ()) -> dict[bytes, int]:
-        """The generation of each address that a program has claimed, that a container has, or that is in `more`."""
+        """Return the generation of each address that a program claims, that a container has, or that is in `more`."""
         with self._env.begin() as txn:
             addresses = (*self._claims.all_vips(txn), *self.sandboxes.addresses(txn), *more)
             return {address: self._generations.of(address, txn) for address in addresses}
@@ -164,10 +167,10 @@ class Table:
         client: Identity | None = None,
         more: Iterable[Service] = (),
     ) -> tuple[list[Service], bool]:
-        """Every instance under (virtual IP, port) on any host, this one's first, and whether anybody has that IP.
+        """Return the instances at a virtual IP and port, this host's first, and whether any program has that IP.
 
-        Left out are those whose claim to the virtual IP is barred (model.claims), unless the client is of theirs.
-        `more`: instances of this host that have no rows, to be taken as if they had.
+        Instances whose claim to the IP is barred (model.claims) are visible only to clients with the same claim. `more`
+        has local instances that are not in the table but must be treated as if they were.
         """
         prefix = service_prefix(vip, port, proto)
         with self._env.begin() as txn:
@@ -184,7 +187,7 @@ class Table:
         return rows, bool(rows) or barred is not None
 
     def _check_room(self) -> None:
-        """OSError when only so much is left as it takes to delete something."""
+        """Raise OSError if the remaining space is needed for deletions."""
         last = self._full_at
         if self._env.info()["last_pgno"] < last:
             return
@@ -202,7 +205,7 @@ class Table:
             raise OSError(errno.ENOSPC, "it is full")
 
     def put_service(self, row: Service) -> None:
-        """Write a row of this host, with the state that its marks give it. OSError when there is no room for it."""
+        """Write a row of this host, with the state that its marks give it. Raises OSError if the table is full."""
         self._check_room()
         key = service_key(row)
         with self._writer.transaction() as txn:
@@ -214,7 +217,7 @@ class Table:
         events.add(self.directory, event.of_service(before and read_service(before), row))
 
     def delete_services(self, rows: list[Service]) -> int:
-        """How many of these rows were still there; this host's are gone afterwards, others' stay."""
+        """Delete those of `rows` that are this host's. Return how many of them still existed."""
         keys = [service_key(row) for row in rows if not row.remote]
         if not keys:
             return 0
@@ -228,7 +231,7 @@ class Table:
         return len(gone)
 
     def _delete(self, key: bytes, txn: Any) -> list[event.Event]:
-        """The event, if it was a row of this host."""
+        """Delete the row at `key`. Return its event if it was a row of this host."""
         self._generations.changed(vip_of_key(key), txn)
         value = txn.pop(key, db=self._services)
         if value is None or host_of_key(key) != OWN:
@@ -238,7 +241,7 @@ class Table:
         return event.of_service(row, None)
 
     def services(self, program: int | None = None, proto: int | None = None) -> list[Service]:
-        """This host's rows, all or those of one program, of all protocols or one."""
+        """Return this host's rows, optionally only those of one program or one protocol."""
         with self._env.begin() as txn:
             values = (txn.get(key, db=self._services) for key in self._own_keys(program, txn))
             rows = [decode_service(value) for value in values if value is not None]
@@ -256,19 +259,19 @@ class Table:
         return keys
 
     def service(self, key: bytes) -> Service | None:
-        """The row under a key, on whatever host."""
+        """Return the row of any host that has this key, or None."""
         with self._env.begin() as txn:
             value = txn.get(key, db=self._services)
             return None if value is None else decode_service(value)
 
     def all_services(self) -> Iterator[Service]:
-        """The rows of all hosts."""
+        """Yield the rows of all hosts."""
         with self._env.begin() as txn:
             for value in txn.cursor(self._services).iternext(keys=False):
                 yield read_service(value)
 
     def under(self, vip: bytes) -> list[Service]:
-        """The rows under a virtual IP, of all ports and hosts."""
+        """Return the rows at a virtual IP, for all ports and hosts."""
         with self._env.begin() as txn:
             cursor = txn.cursor(self._services)
             found = []
@@ -282,22 +285,22 @@ class Table:
     # rows of other hosts, for the router ------------------------------------------------------------
 
     def host_keys(self, host: str) -> list[bytes]:
-        """The keys of one host's rows ("": this host's)."""
+        """Return the keys of one host's rows."""
         wanted = host_id(host)
         with self._env.begin() as txn:
             keys = txn.cursor(self._services).iternext(keys=True, values=False)
             return [bytes(key) for key in keys if host_of_key(key) == wanted]
 
     def replace_host_rows(self, host: str, rows: Iterable[Service]) -> None:
-        """Have exactly these rows of another host; the others of that host go."""
+        """Replace all rows of another host."""
         new: dict[bytes, Service | None] = {service_key(row): row for row in rows}
         gone = dict.fromkeys(key for key in self.host_keys(host) if key not in new)
         self.apply_host_changes(host, gone | new)
 
     def apply_host_changes(self, host: str, changes: Mapping[bytes, Service | None]) -> None:
-        """Write (or, for None, delete) rows of another host by their keys, a few at a time.
+        """Write another host's rows in batches; None deletes one.
 
-        ValueError when a key or row is not of that host, which is never this one.
+        Raises ValueError if a key or row does not belong to `host`, or if `host` is this host.
         """
         wanted = host_id(host)
         items = list(changes.items())
@@ -317,7 +320,7 @@ class Table:
                         self._generations.changed(vip_of_key(key), txn)
 
     def relay(self, host: str) -> PeerEndpoint | None:
-        """Where the relay of a host ("": this one) takes others' datagrams; None when there is no such place."""
+        """Return the endpoint at which a host's relay receives other hosts' datagrams, or None."""
         with self._env.begin() as txn:
             value = txn.get(host_id(host), db=self._relays)
         if value is None:
@@ -326,7 +329,7 @@ class Table:
         return PeerEndpoint((address, port), life)
 
     def set_relay(self, host: str, place: PeerEndpoint | None) -> None:
-        """Write (or, for None, delete) it. OSError when there is no room for it."""
+        """Write a host's relay endpoint; None deletes it. Raises OSError if the disk is full."""
         with self._writer.transaction() as txn:
             if place is None:
                 txn.delete(host_id(host), db=self._relays)
@@ -336,7 +339,7 @@ class Table:
             self._poke([])
 
     def hosts(self) -> set[str]:
-        """The other hosts of which there is anything."""
+        """Return the other hosts that have anything in the table."""
         with self._env.begin() as txn:
             found = self._claims.hosts(txn)
             found |= {str(unpack(value)[0]) for value in txn.cursor(self._relays).iternext(keys=False)}
@@ -345,19 +348,19 @@ class Table:
         return (found | self.records.hosts()) - {""}
 
     def counts(self) -> Counter[str]:
-        """How many rows each other host has."""
+        """Return the number of rows of each other host."""
         with self._env.begin() as txn:
             keys = txn.cursor(self._services).iternext(keys=True, values=False)
             count = Counter(map(host_of_key, keys))
         return Counter({host: count[host_id(host)] for host in self.hosts()})
 
     def members(self) -> dict[str, dict[str, Any]]:
-        """What the router knows of the members of the cluster, by name; empty outside a cluster."""
+        """Return the router's record of each cluster member, by name. It is empty outside a cluster."""
         with self._env.begin() as txn:
             return {bytes(key).decode(): unpack(value) for key, value in txn.cursor(self._members)}
 
     def set_members(self, changes: Mapping[str, dict[str, Any] | None]) -> None:
-        """Write (or, for None, delete) what is known of members."""
+        """Write members' records; None deletes one."""
         for batch in self._writer.batches(list(changes.items()), AT_ONCE):
             with self._writer.transaction() as txn:
                 for name, record in batch:
@@ -367,7 +370,7 @@ class Table:
                         txn.put(name.encode(), pack(record), db=self._members)
 
     def forget_cluster(self) -> None:
-        """This host is in no cluster any more: what is known of others goes."""
+        """Delete everything about other hosts, after this host has left its cluster."""
         for host in self.hosts():
             self.replace_host_rows(host, [])
             self.apply_host_claims(host, dict.fromkeys(self.vips_of_host(host), ()))
@@ -389,7 +392,7 @@ class Table:
         gateways.put_publications(self.records, number, record)
 
     def delete_program(self, number: int) -> None:
-        """The program's record and whatever rows of its are left."""
+        """Delete a program's record and its remaining rows."""
         gateways.put_publications(self.records, number, None)
         with self._env.begin() as txn:
             many = self._own_keys(number, txn)[AT_ONCE:]
@@ -413,43 +416,44 @@ class Table:
             return {_ID.unpack(key)[0]: unpack(value) for key, value in txn.cursor(self._programs)}
 
     def program(self, number: int) -> dict[str, Any] | None:
-        """The record of one program of this host."""
+        """Return the record of a program of this host, or None."""
         with self._env.begin() as txn:
             value = txn.get(_ID.pack(number), db=self._programs)
             return None if value is None else unpack(value)
 
     def program_count(self) -> int:
-        """How many programs there are on this host."""
         with self._env.begin() as txn:
             return int(txn.stat(self._programs)["entries"])
 
     def set_claims(self, vip: bytes, claims: list[Claim]) -> None:
-        """Who lives under a virtual IP on this host now; an empty list frees it."""
+        """Replace this host's claims to a virtual IP. An empty list releases it."""
         with self._writer.transaction() as txn:
             self._claims.set_own(vip, claims, txn)
         self._poke([vip])
 
     def apply_host_claims(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
-        """Write what another host claims, by virtual IP; an empty list frees it. ValueError when it is not its own."""
+        """Write another host's claims by virtual IP; an empty list releases one. Raises ValueError for foreign
+        claims.
+        """
         self._claims.apply(host, changes)
 
     def claims_of_host(self, host: str) -> dict[bytes, list[Claim]]:
-        """All that one host claims ("": this one), by virtual IP."""
+        """Return all claims of one host, by virtual IP."""
         with self._env.begin() as txn:
             return self._claims.of_host(host, txn)
 
     def vips_of_host(self, host: str) -> list[bytes]:
-        """The virtual IPs that one host claims."""
+        """Return the virtual IPs that one host claims."""
         with self._env.begin() as txn:
             return self._claims.vips_of(host, txn)
 
     def own_claims(self, vip: bytes) -> list[Claim]:
-        """What this host claims of a virtual IP."""
+        """Return this host's claims to a virtual IP."""
         with self._env.begin() as txn:
             return self._claims.own(vip, txn)
 
     def claims(self, vip: bytes) -> list[Claim]:
-        """The claims of all hosts that hold a virtual IP; barred ones are not among them."""
+        """Return the claims of all hosts to a virtual IP, except barred ones."""
         with self._env.begin() as txn:
             return self._claims.admitted(vip, txn)
 
@@ -458,16 +462,15 @@ class Table:
             return self._claims.own_name(txn)
 
     def set_own_name(self, name: str) -> None:
-        """This host's member name, by which ties between claims are decided; "" outside a cluster."""
+        """Set this host's member name, which breaks ties between claims. It is "" outside a cluster."""
         self._claims.set_own_name(name)
 
     def epoch(self) -> int:
-        """The router's epoch, kept over its restarts (cluster.replica); 0 when there was none."""
+        """Return the router's epoch, which is kept across its restarts (cluster.replica), or 0 if there is none."""
         with self._env.begin() as txn:
             return self._claims.epoch(txn)
 
     def set_epoch(self, epoch: int) -> None:
-        """Keep the router's epoch."""
         with self._writer.transaction() as txn:
             self._claims.set_epoch(epoch, txn)
 
@@ -476,6 +479,6 @@ class Table:
             return self._claims.vip_of(name, txn)
 
     def names_of(self, vip: bytes) -> list[str] | None:
-        """The names under a virtual IP; None when nobody has it."""
+        """Return the names at a virtual IP, or None if it is unclaimed."""
         with self._env.begin() as txn:
             return self._claims.names(vip, txn)

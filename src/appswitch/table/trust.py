@@ -1,4 +1,4 @@
-"""What every process must know of a secure cluster: its authority, and which host has which tunnel address."""
+"""Stores what every process needs in a secure cluster: the authority's public key, and each host's tunnel address."""
 
 from __future__ import annotations
 
@@ -10,30 +10,30 @@ from appswitch.table.codec import open_new_database
 from appswitch.table.generations import Generations
 from appswitch.table.writing import Writer
 
-#: Kinds of records: where hosts enroll while a cluster is converted; what has failed on a host; whom it cannot
-#: reach through the tunnel.
+#: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, and which hosts it
+#: cannot reach through the tunnel.
 RECORD_KINDS = AUTHORITY, PROBLEMS, UNREACHED = "authority", "trust-problems", "tunnel-unreached"
 _AUTHORITY = b"authority"
 
 
 class TrustTable:
-    """On the environment of a `Table`. It is empty unless trust is enforced. Only the router writes it."""
+    """The trust database in a `Table`'s LMDB environment. Only the router writes it, and only if trust is enforced."""
 
     def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self._database = open_new_database(env, b"trust", make=make)
 
     def authority(self) -> bytes | None:
-        """Its public key; None unless trust is enforced."""
+        """Return the certificate authority's public key, or None unless trust is enforced."""
         return self._get(_AUTHORITY)
 
     def host_at(self, address: str) -> str | None:
-        """The member that has this tunnel address."""
+        """Return the name of the member that has this tunnel address, or None."""
         name = self._get(tunnel.unmapped(address).encode() or b"-")
         return None if name is None else name.decode()
 
     def put(self, authority: bytes | None, hosts: Mapping[str, str]) -> None:
-        """Replace everything. `hosts`: names by tunnel address. Raises OSError without room."""
+        """Replace all contents. `hosts` maps tunnel addresses to names. Raises OSError if the disk is full."""
         wanted = {address.encode(): name.encode() for address, name in hosts.items()}
         wanted |= {_AUTHORITY: authority} if authority else {}
         with self._writer.transaction() as txn:

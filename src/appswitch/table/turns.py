@@ -1,9 +1,8 @@
-"""Between the transactions of a large change the table's other writers get their turn.
+"""Lets the service table's other writers run between the transactions of a large change.
 
-LMDB's write lock is not fair: it goes to whoever asks first after it was given back, and who asks again at once keeps
-it from those that were woken for it. So a writer says that it waits, by a lock on a file that all of them share
-(fcntl(2), open file description locks: the kernel takes it back from who dies), and a large change goes on when nobody
-says so any more. Nobody but a large change waits for that lock.
+LMDB's write lock is not fair: a writer that releases it and asks again immediately beats those that were woken for it.
+So each waiting writer holds a shared lock on a common file, and a large change continues only when none does. These are
+open file description locks (fcntl(2)), which the kernel releases when a process dies. Only large changes wait for them.
 """
 
 from __future__ import annotations
@@ -13,12 +12,12 @@ import os
 import struct
 import time
 
-#: The file in the table's directory.
+#: The name of the lock file in the table's directory.
 NAME = "turns"
-#: Seconds that a large change pauses before it looks whether others wait. Who has just slept keeps its processor for a
-#: while: without a pause it would lose it in the middle of a transaction, again and again, and keep the lock meanwhile.
+#: Seconds that a large change sleeps before it checks for waiters. A process that has just slept keeps its processor
+#: for a while. Without the pause it would often be preempted in a transaction, while holding the write lock.
 PAUSE = 0.0002
-#: Seconds for which it waits at most before each transaction: some who wait are stopped, or come again and again.
+#: The maximum wait in seconds before each transaction, because a waiter may be stopped, or may keep returning.
 PATIENCE = 0.01
 
 _FLOCK = struct.Struct("hhqqi4x")
@@ -32,10 +31,10 @@ _ANNOUNCE, _WITHDRAW, _TEST = _flock(fcntl.F_RDLCK), _flock(fcntl.F_UNLCK), _flo
 
 
 class Turns:
-    """One process's part in it. Writers hold the lock shared, so that none of them waits for another's."""
+    """One process's handle on the lock file. Waiting writers hold the lock shared, so they never block each other."""
 
     def __init__(self, path: str | None) -> None:
-        """`path`: of the table's directory; None for one that never writes."""
+        """Open the lock file in the table's directory `path`, which is None for a process that never writes."""
         self._fd = -1
         if path is not None:
             self._fd = os.open(os.path.join(path, NAME), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
@@ -46,26 +45,26 @@ class Turns:
             self._fd = -1
 
     def announce(self) -> None:
-        """From now on this process waits for the write lock."""
+        """Announce that this process is waiting for the write lock."""
         try:
             fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, _ANNOUNCE)
         except OSError:
-            pass  # the kernel has no memory for it: it takes its chance
+            pass  # out of kernel memory: compete for the lock unannounced
 
     def withdraw(self) -> None:
-        """It has the write lock, or does not want it any more."""
+        """Withdraw the announcement, after getting the write lock or giving up."""
         try:
             fcntl.fcntl(self._fd, fcntl.F_OFD_SETLK, _WITHDRAW)
         except OSError:
             pass
 
     def others_wait(self) -> bool:
-        """Whether another process, or another handle of this one, waits for the write lock."""
+        """Return whether another process, or another handle of this one, is waiting for the write lock."""
         found: bytes = fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, _TEST)
         return bool(_FLOCK.unpack(found)[0] != fcntl.F_UNLCK)
 
     def give_way(self) -> None:
-        """Return when no other waits any more, or has not been served for too long; after a pause in any case."""
+        """Sleep at least once, and then until no other writer waits or MAX_WAIT has passed."""
         until = time.monotonic() + PATIENCE
         while True:
             time.sleep(PAUSE)

@@ -1,4 +1,4 @@
-"""Transactions that write to the table, and large changes as many of them."""
+"""Write transactions on the service table, and the splitting of large changes into batches."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ T = TypeVar("T")
 
 
 def no_room(error: lmdb.Error) -> Exception:
-    """What LMDB's error comes to: OSError if it is for lack of room, else itself."""
+    """Convert an LMDB error to OSError if a full disk or table caused it. Return any other error unchanged."""
     if isinstance(error, lmdb.DiskError | lmdb.MapFullError):
         return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
-    if str(error).endswith(os.strerror(errno.EIO)):  # what it makes of a write that stops halfway
+    if str(error).endswith(os.strerror(errno.EIO)):  # LMDB reports a short write as EIO
         return OSError(errno.EIO, "it was only partly written: is the disk full?")
     return error
 
 
 class Writer:
-    """On the environment of a `Table` in the directory `path`. `committed` is called after each transaction."""
+    """Writes to the LMDB environment of the `Table` in `path`. `on_commit` is called after each transaction."""
 
     def __init__(self, env: Any, path: str, committed: Callable[[], None], *, readonly: bool) -> None:
         self._env, self._committed, self._turns = env, committed, Turns(None if readonly else path)
@@ -35,7 +35,7 @@ class Writer:
 
     @contextmanager
     def transaction(self) -> Iterator[Any]:
-        """OSError when the disk has no room for it; nothing is changed then."""
+        """Yield a write transaction. Raises OSError, changing nothing, if the disk is full."""
         try:
             self._turns.announce()
             try:
@@ -49,7 +49,7 @@ class Writer:
         self._committed()
 
     def batches(self, items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
-        """The items, `size` at a time, for a transaction each; others that wait to write have their turn before it."""
+        """Yield `items` in batches of `size`, one per transaction. Waiting writers get their turn before each batch."""
         for start in range(0, len(items), size):
             self._turns.give_way()
             yield items[start : start + size]
