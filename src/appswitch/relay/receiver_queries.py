@@ -142,16 +142,16 @@ class ReceiverQueries:
         if len(reply.payload) != QUERY_NUMBER.size + 1:
             return
         query = self._queries.get(*QUERY_NUMBER.unpack_from(reply.payload))
-        if query is None or reply.sender not in query.asked:
+        if query is None or reply.sender not in query.pending:
             return
-        host, endpoint = query.asked.pop(reply.sender)
+        host, endpoint = query.pending.pop(reply.sender)
         verdict = reply.payload[-1]
         if verdict == datagram.DATA:
             self._remove(query)
             self._on_found(query, host, endpoint, reply.instance, now)
             return
         query.denied = query.denied or verdict == datagram.DENIED
-        if not query.asked:
+        if not query.pending:
             self._remove(query)
             self._on_refused(query, Reason.POLICY if query.denied else Reason.PORT, now)
 

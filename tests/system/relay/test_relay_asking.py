@@ -32,7 +32,7 @@ class Cluster:
     """Stands for the socket between hosts, and for the table."""
 
     def __init__(self) -> None:
-        self.place: PeerEndpoint | None = PeerEndpoint(("192.0.2.9", 5), b"a" * 8)
+        self.endpoint: PeerEndpoint | None = PeerEndpoint(("192.0.2.9", 5), b"a" * 8)
         self.sent: list[tuple[bytes, bytes]] = []
         self.hosts = ["", "b", "c", "d", "unknown"]
         self.outcome: list[object] = []
@@ -43,7 +43,7 @@ class Cluster:
 
     def send(self, away: Any, payload: bytes) -> bool:
         assert (away.kind, away.source, away.destination) == (datagram.ASK, pack(CLIENT), pack(SERVER))
-        self.sent.append((away.life, payload))
+        self.sent.append((away.epoch, payload))
         return True
 
     def claims(self, vip: bytes) -> list[Any]:
@@ -170,6 +170,6 @@ def test_what_waits_is_bounded(cluster: Cluster, program: RelayProgram, monkeypa
 def test_nobody_is_asked_where_there_is_none(cluster: Cluster, program: RelayProgram) -> None:
     cluster.hosts = ["", "unknown"]
     assert not cluster.ask(program)
-    cluster.hosts, cluster.place = ["b"], None
+    cluster.hosts, cluster.endpoint = ["b"], None
     assert not cluster.ask(program)
     assert cluster.sent == []

@@ -43,7 +43,7 @@ def test_of_too_many_the_closed_ones_go_first_and_then_the_longest_silent() -> N
 
 
 def test_of_too_many_in_all_whoever_has_most_gives_room() -> None:
-    table, _ = flows(most=100, most_of_all=20)
+    table, _ = flows(most=100, max_total=20)
     joined(table, "modest", "b", 0, 0.0)
     for number in range(1, 60):
         joined(table, "busy", "b", number, float(number))

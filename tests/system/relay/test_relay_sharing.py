@@ -266,7 +266,7 @@ def test_what_one_has_bound_alone_is_looked_at_when_another_comes(
     for each in programs:
         shared.attach(each)
         bound.attach(each)
-        cast(Any, bound)._changed(each)  # later, for it has read much
+        cast(Any, bound)._schedule_scan(each)  # later, for it has read much
     one, two, three = programs
     bound.close()
     assert read == [one, two, one, three]
