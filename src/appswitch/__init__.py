@@ -1,6 +1,6 @@
-"""AppSwitch: programs with an identity of their own, by answering their network control calls.
+"""AppSwitch gives each program its own network identity, by answering its socket control calls such as connect().
 
-ARCHITECTURE.md is the map; each package's docstring says what lives there.
+ARCHITECTURE.md gives an overview, and each package's docstring describes its contents.
 """
 
 __version__ = "0.3.0"

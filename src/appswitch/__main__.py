@@ -1,4 +1,4 @@
-"""Where the `appswitch` command begins: from here on Ctrl-C ends it as it ends any program, also during its imports."""
+"""The entry point of the `appswitch` command. It restores the default SIGINT first, so Ctrl-C works during imports."""
 
 import _signal  # type: ignore[import-not-found]  # the part of `signal` that needs no other import
 
@@ -7,27 +7,27 @@ if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
 
 
 def main() -> int:
-    """The console script."""
+    """Run the command line, and return the exit code."""
     import gc
     import sys
 
-    gc.disable()  # imports make many objects, and hardly any garbage
-    running = sys.argv[1:2] == ["run"]
-    if not running and sys.argv[0].rpartition("/")[2] == "appswitch":
-        try:  # the compiled launcher has executed Python, and `ps` would show that name
+    gc.disable()  # imports create many objects, but hardly any garbage
+    is_run_command = sys.argv[1:2] == ["run"]
+    if not is_run_command and sys.argv[0].rpartition("/")[2] == "appswitch":
+        try:  # if the compiled launcher executed Python, `ps` would show Python's name
             with open("/proc/self/comm", "wb") as name:
                 name.write(b"appswitch")
         except OSError:
             pass
 
-    def loaded() -> None:
-        gc.freeze()  # modules stay: no collection need look through them, before a fork or at the exit
-        if not running:  # that process soon becomes the program: collecting would only delay it
+    def on_loaded() -> None:
+        gc.freeze()  # modules are permanent, so no collection needs to scan them, before a fork or at exit
+        if not is_run_command:  # `run` soon executes the program, and collecting would only delay that
             gc.enable()
 
     from appswitch.cli.main import main
 
-    return main(loaded)
+    return main(on_loaded)
 
 
 if __name__ == "__main__":

@@ -1,11 +1,11 @@
-"""The switch's API for Python programs (docs/api.md).
+"""The Python client for the switch's HTTP API (docs/api.md).
 
     from appswitch.client import Client
 
     for instance in Client().services():
         print(instance["name"], instance["port"])
 
-The answers are the documents of `-o json`; `documents` has their types.
+The results are the same documents that commands print with `-o json`. `documents` defines their types.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from appswitch.switch.api import documents
 __all__ = ["ApiError", "Client", "GapWarning", "documents"]
 
 T = TypeVar("T")
-_TRIES = 3
+_MAX_ATTEMPTS = 3
 
 
 class ApiError(SwitchError):
-    """One sentence that says why. `status` is HTTP's, or None when no switch answered."""
+    """A request failed. `status` is the HTTP status, or None if no switch answered."""
 
     def __init__(self, sentence: str, status: int | None = None) -> None:
         super().__init__(sentence)
@@ -41,7 +41,7 @@ class ApiError(SwitchError):
 
 
 class GapWarning(UserWarning):
-    """An answer lacks something: records were lost, or a host did not answer."""
+    """A result is incomplete, because records were lost or a host did not answer."""
 
 
 class _Filter(TypedDict, total=False):
@@ -70,121 +70,122 @@ class _ServiceFilter(TypedDict, total=False):
 
 
 class Client:
-    """Finds the switch as the command line does. Threads may share one. Every method can raise ApiError."""
+    """A client that finds the switch as the command line does. It is thread-safe. Every method can raise ApiError."""
 
     def __init__(self, run_dir: str | os.PathLike[str] | None = None, *, timeout: float = 30.0) -> None:
-        self._option = None if run_dir is None else os.fspath(run_dir)
+        self._run_dir = None if run_dir is None else os.fspath(run_dir)
         self._timeout = timeout
 
     def status(self) -> documents.Status:
-        """How the switch fares."""
-        return self._one(documents.Status, "status")
+        """Return the switch's status."""
+        return self._get_document(documents.Status, "status")
 
     def programs(self) -> list[documents.Program]:
-        """This host's programs."""
-        return self._one(list[documents.Program], "programs")
+        """Return the programs on this host."""
+        return self._get_document(list[documents.Program], "programs")
 
     def services(self, **wanted: Unpack[_ServiceFilter]) -> list[documents.Service]:
-        """The instances on all hosts."""
-        return self._one(list[documents.Service], "services", **wanted)
+        """Return the service instances on all hosts that match the filters."""
+        return self._get_document(list[documents.Service], "services", **wanted)
 
     def members(self) -> list[documents.Member]:
-        """The hosts of the cluster."""
-        return self._one(list[documents.Member], "members")
+        """Return the hosts of the cluster."""
+        return self._get_document(list[documents.Member], "members")
 
     def denials(self) -> list[documents.Denial]:
-        """What policy refused."""
-        return self._one(list[documents.Denial], "denials")
+        """Return the connections that policy has denied."""
+        return self._get_document(list[documents.Denial], "denials")
 
     def connections(self) -> list[documents.Connection]:
-        """The ends of open connections on this host."""
-        return self._one(list[documents.Connection], "connections")
+        """Return this host's ends of all open connections."""
+        return self._get_document(list[documents.Connection], "connections")
 
     def ports(self, port: int) -> list[documents.PortOwner]:
-        """The processes that listen at this port."""
-        return self._one(list[documents.PortOwner], f"ports/{port:d}")
+        """Return the processes that listen on this port."""
+        return self._get_document(list[documents.PortOwner], f"ports/{port:d}")
 
     def inspect(self, target: str | int) -> documents.Inspection:
-        """All about a name, virtual IP, program id, pid or instance."""
-        return self._one(documents.Inspection, f"inspect/{quote(str(target), safe='')}")
+        """Return the details of a name, virtual IP, program ID, pid or instance."""
+        return self._get_document(documents.Inspection, f"inspect/{quote(str(target), safe='')}")
 
     def resolve(
         self, target: str, *, client: str | None = None, tag: str | Sequence[str] = (), tags: Sequence[str] = ()
     ) -> documents.Resolution:
-        """What a connect to NAME[:PORT] would come to, for this program or for one with these tags.
+        """Return how a connect to NAME[:PORT] would be resolved, for the program `client` or for one with these tags.
 
         `tag` is the API's name for `tags`; both work.
         """
         tags = [one for given in (tag, tags) for one in ([given] if isinstance(given, str) else given)]
-        return self._one(documents.Resolution, f"resolve/{quote(target, safe='')}", client=client, tag=tags)
+        return self._get_document(documents.Resolution, f"resolve/{quote(target, safe='')}", client=client, tag=tags)
 
     def keys(self) -> list[documents.Key]:
-        """The names of the cluster's keys; for the switch's owner and root."""
-        return self._one(list[documents.Key], "keys")
+        """Return the names of the cluster's keys. Only the switch's owner and root may call this."""
+        return self._get_document(list[documents.Key], "keys")
 
     def policy(self, version: int | str | None = None) -> documents.Policy | None:
-        """The policy in force, or this version of it."""
-        return self._one(documents.Policy, "policy", version=version)
+        """Return the policy in force, or the given version of it."""
+        return self._get_document(documents.Policy, "policy", version=version)
 
     def policies(self) -> list[documents.Policy]:
-        """The last versions of the policy."""
-        return self._one(list[documents.Policy], "policies")
+        """Return the most recent versions of the policy."""
+        return self._get_document(list[documents.Policy], "policies")
 
     def traffic(self, *, seconds: int | None = None, all_hosts: bool = False) -> documents.Traffic:
-        """Rates, open connections and set-up times of the last seconds."""
-        return self._one(documents.Traffic, "traffic", seconds=seconds, all_hosts=all_hosts)
+        """Return the rates, open connections and setup times of the last `seconds`."""
+        return self._get_document(documents.Traffic, "traffic", seconds=seconds, all_hosts=all_hosts)
 
     def flows(self, **wanted: Unpack[_FlowFilter]) -> list[documents.Flow]:
-        """The last connects and conversations, the oldest first."""
-        return self._one(list[documents.Flow], "flows", **wanted)
+        """Return the most recent TCP connects and UDP conversations, oldest first."""
+        return self._get_document(list[documents.Flow], "flows", **wanted)
 
     def follow_flows(self, **wanted: Unpack[_FlowFilter]) -> Generator[documents.Flow, None, None]:
-        """Those from now on; with `seconds` or `limit`, past ones first."""
+        """Yield new flows as they occur. With `seconds` or `limit`, past flows come first."""
         return self._stream(documents.Flow, "flows", **wanted)
 
     def events(self, **wanted: Unpack[_EventFilter]) -> list[documents.Event]:
-        """What came, went or changed, the oldest first."""
-        return self._one(list[documents.Event], "events", **wanted)
+        """Return the most recent events, oldest first. An event says that something appeared, changed or went away."""
+        return self._get_document(list[documents.Event], "events", **wanted)
 
     def follow_events(self, **wanted: Unpack[_EventFilter]) -> Generator[documents.Event, None, None]:
-        """Those from now on; with `seconds` or `limit`, past ones first."""
+        """Yield new events as they occur. With `seconds` or `limit`, past events come first."""
         return self._stream(documents.Event, "events", **wanted)
 
     def metrics(self) -> str:
-        """The metrics, in Prometheus' text format."""
+        """Return the metrics in Prometheus' text format."""
         return self.get("/metrics").decode()
 
     def openapi(self) -> dict[str, Any]:
-        """The API's description."""
+        """Return the API's OpenAPI description."""
         return dict(json.loads(self.get("/openapi.json")))
 
     def get(self, path: str, query: Mapping[str, object] | None = None) -> bytes:
-        """The body of the answer at any path."""
-        with _errors_as_ours(), self._open(path, query or {}) as response:
+        """Send a GET request to any path, and return the response's body."""
+        with _as_api_errors(), self._open(path, query or {}) as response:
             return response.read()
 
-    def _one(self, _: type[T], path: str, **query: object) -> T:
-        with _errors_as_ours(), self._open(f"/v1/{path}", query) as response:
-            for sentence in json.loads(response.getheader(documents.WARNINGS, "[]")):
-                warnings.warn(sentence, GapWarning, stacklevel=3)
+    def _get_document(self, _: type[T], path: str, **query: object) -> T:
+        """Fetch one JSON document of the given type, and issue a GapWarning for each warning in the response."""
+        with _as_api_errors(), self._open(f"/v1/{path}", query) as response:
+            for message in json.loads(response.getheader(documents.WARNINGS, "[]")):
+                warnings.warn(message, GapWarning, stacklevel=3)
             return cast(T, json.load(response))
 
     def _stream(self, _: type[T], path: str, **query: object) -> Generator[T, None, None]:
-        """It begins at the call, not at the first `next`."""
-        with _errors_as_ours():
-            return _lines(self._open(f"/v1/{path}/stream", query, endless=True))
+        """Open a stream of documents. The request is sent now, not at the first `next`."""
+        with _as_api_errors():
+            return _read_stream(self._open(f"/v1/{path}/stream", query, streaming=True))
 
-    def _open(self, path: str, query: Mapping[str, object], *, endless: bool = False) -> HTTPResponse:
+    def _open(self, path: str, query: Mapping[str, object], *, streaming: bool = False) -> HTTPResponse:
         target = f"{path}?{urlencode({key: value for key, value in query.items() if value is not None}, doseq=True)}"
-        for _ in range(_TRIES - 1):
+        for _ in range(_MAX_ATTEMPTS - 1):
             try:
-                return self._request(target, endless)
+                return self._request(target, streaming)
             except ConnectionError:
-                pass  # the supervisor was replaced just now, and the API with it
-        return self._request(target, endless)
+                pass  # the supervisor has just been replaced, and the API process with it
+        return self._request(target, streaming)
 
-    def _request(self, target: str, endless: bool) -> HTTPResponse:
-        run_dir = self._find()
+    def _request(self, target: str, streaming: bool) -> HTTPResponse:
+        run_dir = self._find_run_dir()
         with socket.socket(socket.AF_UNIX) as sock, closing(HTTPConnection("localhost")) as connection:
             sock.settimeout(self._timeout)
             try:
@@ -195,32 +196,33 @@ class Client:
             try:
                 connection.request("GET", target)
                 response = connection.getresponse()
-            except BrokenPipeError:  # it may have refused before it read
+            except BrokenPipeError:  # the server may have refused the request before reading it
                 response = HTTPResponse(sock)
                 response.begin()
-            if endless:
+            if streaming:
                 sock.settimeout(None)
         if response.status != HTTPStatus.OK:
             with response:
                 raise ApiError(json.load(response)["error"], response.status)
         return response
 
-    def _find(self) -> RunDir:
-        """With the command line's checks of whose the switch is."""
+    def _find_run_dir(self) -> RunDir:
+        """Return the switch's run directory, with the same ownership checks as the command line."""
         uid = os.geteuid()
         try:
-            found = control.find(self._option, os.environ, uid)
+            connection = control.find(self._run_dir, os.environ, uid)
         except SwitchError as error:
             raise ApiError(str(error)) from None
-        if found is None:
-            home = control.run_dir_for(self._option, os.environ, uid)
+        if connection is None:
+            home = control.run_dir_for(self._run_dir, os.environ, uid)
             raise ApiError(f"no switch is up in {home}: start one with `appswitch up`")
-        with found:
-            return found.run_dir
+        with connection:
+            return connection.run_dir
 
 
-def _lines(response: HTTPResponse) -> Generator[Any, None, None]:
-    with _errors_as_ours(), response:
+def _read_stream(response: HTTPResponse) -> Generator[Any, None, None]:
+    """Yield the JSON documents of a stream, one per line. Raises ApiError when the stream ends."""
+    with _as_api_errors(), response:
         while (line := response.readline()).endswith(b"\n"):
             row = json.loads(line)
             if "warning" in row:
@@ -231,7 +233,8 @@ def _lines(response: HTTPResponse) -> Generator[Any, None, None]:
 
 
 @contextmanager
-def _errors_as_ours() -> Iterator[None]:
+def _as_api_errors() -> Iterator[None]:
+    """Convert socket and HTTP errors to ApiError."""
     try:
         yield
     except (OSError, HTTPException) as error:

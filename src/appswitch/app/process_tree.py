@@ -11,7 +11,7 @@ from collections.abc import Iterable
 from contextlib import suppress
 
 from appswitch.linux import program_cgroup, program_processes
-from appswitch.linux.program_processes import Process
+from appswitch.linux.program_processes import ProcessInfo
 from appswitch.switch.supervisor.stop_order import next_targets
 
 #: Seconds from SIGTERM to SIGKILL (the default), and from SIGKILL to giving up.
@@ -56,7 +56,7 @@ class ProcessTree:
             os.close(self._namespace_fd)
         self.namespace, self._namespace_fd = 0, -1
 
-    def members(self, processes: list[Process]) -> list[Process]:
+    def members(self, processes: list[ProcessInfo]) -> list[ProcessInfo]:
         """Return the program's processes among `processes`, a result of `program_processes.scan`."""
         if self._is_child:
             self._known_keys |= {process.key for process in processes if _session_id(process.pid) == self.root_pid}
@@ -66,7 +66,7 @@ class ProcessTree:
         self._known_keys = {process.key for process in members}
         return members
 
-    def stop_step(self, processes: list[Process], now: float, timeout: float, signum: int) -> bool:
+    def stop_step(self, processes: list[ProcessInfo], now: float, timeout: float, signum: int) -> bool:
         """Signal the processes that are next in order. Return True when none is left, or SIGKILL has had no effect."""
         tree = self.members(processes)
         if self._initial_keys is None:

@@ -28,7 +28,7 @@ from appswitch.model.program_spec import ProgramSpec
 
 if TYPE_CHECKING:
     from appswitch.launch.check_runner import CheckRunner
-    from appswitch.linux.user import User
+    from appswitch.linux.user import UserAccount
 
 _EXIT_FAILURE, _EXIT_NOT_EXECUTABLE, _EXIT_NOT_FOUND = 125, 126, 127
 #: Seconds that a switch may take to start.
@@ -88,7 +88,7 @@ def main(values: Values) -> int:
         return print_stderr(str(error), _EXIT_FAILURE)
 
 
-def _find_user(text: str | None) -> User | None:
+def _find_user(text: str | None) -> UserAccount | None:
     """Look up the value of --user. Raises SwitchError if the user is unknown or the caller is not root."""
     if text is None:
         return None
@@ -102,7 +102,7 @@ def _find_user(text: str | None) -> User | None:
         raise SwitchError(f"--user: {error.args[0]}") from None
 
 
-def _become_user(account: User, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
     """Switch this process to `account`, and return the program's environment. Raises SwitchError if that fails."""
     from appswitch.linux import user
 
@@ -127,7 +127,7 @@ def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
 
 
 def _register(
-    run_dir: str | None, request: RegisterProgram, user: User | None
+    run_dir: str | None, request: RegisterProgram, user: UserAccount | None
 ) -> tuple[ControlConnection, wire.Message]:
     """Register the program, and return the connection and the reply. Retry if the switch's supervisor dies."""
     for _ in range(_MAX_ATTEMPTS):
@@ -142,7 +142,7 @@ def _register(
     raise last_error
 
 
-def _check_switch_owner(switch: ControlConnection, user: User | None) -> None:
+def _check_switch_owner(switch: ControlConnection, user: UserAccount | None) -> None:
     """Raise SwitchError unless the switch runs as root or as the program's user, because it controls the program."""
     uid = os.geteuid() if user is None else user.uid
     if switch.uid not in (0, uid):
@@ -176,7 +176,7 @@ def _confine_and_attach(
     switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace_fds + runner_fds)
 
 
-def _confine_for_kernel(stack: ExitStack, user: User | None, plan: NamespacePlan) -> confine.Handover:
+def _confine_for_kernel(stack: ExitStack, user: UserAccount | None, plan: NamespacePlan) -> confine.Handover:
     """Confine this process for the kernel generator. `stack` cleans up if the start fails."""
     from appswitch.launch import kernel_generator
 

@@ -56,7 +56,7 @@ def listener_inodes(table_directory: str) -> dict[tuple[int, bytes, int], list[i
     return inodes
 
 
-def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.Stored, SocketState]]:
+def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.SocketWithStorage, SocketState]]:
     """Yield each TCP socket that has state from the hooks, with that state."""
     if (progress := compiled.read(table_directory)) is None:
         return

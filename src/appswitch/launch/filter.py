@@ -23,9 +23,9 @@ from appswitch.linux.sockopt import (
     SO_BUF_LOCK,
     SO_DOMAIN,
     SO_ERROR,
+    SO_GENERIC,
     SO_INCOMING_CPU,
     SO_INQ,
-    SO_OF_ALL,
     SO_OOBINLINE,
     SO_PASSCRED,
     SO_PASSPIDFD,
@@ -117,7 +117,7 @@ SET_SOCKET = (
     SO_OOBINLINE,
     SO_PRIORITY,
     SO_RCVLOWAT,
-    *SO_OF_ALL,
+    *SO_GENERIC,
 )
 #: The range of trapped ioctls: those for interfaces (netdevice(7)) and wireless devices (linux/wireless.h), and
 #: SIOCGSKNS, which would expose the host's network namespace.

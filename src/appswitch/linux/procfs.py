@@ -1,4 +1,4 @@
-"""What /proc tells of another process's descriptors (proc_pid_fd(5), proc_pid_fdinfo(5))."""
+"""Reads other processes' descriptors, threads and system calls from /proc (proc_pid_fd(5), proc_pid_fdinfo(5))."""
 
 from __future__ import annotations
 
@@ -8,110 +8,113 @@ from typing import NamedTuple
 
 
 def open_fdinfo(tid: int, number: int) -> int:
-    """The fdinfo file of a thread's descriptor number: it always tells of what is there at the time of reading."""
+    """Open the fdinfo file of a thread's descriptor. Each read describes the file that has this number at that time."""
     return os.open(f"/proc/{tid}/fdinfo/{number}", os.O_RDONLY | os.O_CLOEXEC)
 
 
 def description(fdinfo: int) -> bytes:
-    """What is known of the descriptor: see `open_flags` and `inode`."""
+    """Read an open fdinfo file. `open_flags` and `inode` parse the result."""
     return os.pread(fdinfo, 256, 0)
 
 
 def open_flags(description: bytes) -> int:
-    """O_NONBLOCK and O_CLOEXEC are among them."""
-    at = description.index(b"flags:") + 6
-    return int(description[at : description.index(b"\n", at)], 8)
+    """Return the flags in an fdinfo text, which include O_NONBLOCK and O_CLOEXEC."""
+    start = description.index(b"flags:") + 6
+    return int(description[start : description.index(b"\n", start)], 8)
 
 
 def inode(description: bytes) -> int:
-    at = description.index(b"ino:") + 4
-    return int(description[at : description.index(b"\n", at)])
+    start = description.index(b"ino:") + 4
+    return int(description[start : description.index(b"\n", start)])
 
 
 def system_call(tid: int) -> int:
-    """The number of the system call that a thread is in; -1 when it is in none, or cannot be looked at."""
+    """Return the number of the system call that a thread is in, or -1 if it is in none or cannot be inspected."""
     try:
         with open(f"/proc/{tid}/syscall", "rb") as file:
-            word = file.read().split()[0]
-            return int(word) if word.isdigit() else -1
+            field = file.read().split()[0]
+            return int(field) if field.isdigit() else -1
     except OSError:
         return -1
 
 
-class Standstill(NamedTuple):
-    """Where in the kernel a thread waits: system call, its arguments, and how often it had waited before."""
+class BlockedSyscall(NamedTuple):
+    """The system call in which a thread is blocked. `waits` is its count of voluntary context switches."""
 
     call: int
     arguments: tuple[int, ...]
     waits: int
 
 
-def standstill(tid: int) -> Standstill | None:
-    """Equal as long as the thread has not run in between; None when it runs, or may not be looked at."""
+def blocked_syscall(tid: int) -> BlockedSyscall | None:
+    """Return the call in which a thread is blocked, or None if it is running or cannot be inspected.
+
+    Two results are equal if the thread has not run between them.
+    """
     try:
         with open(f"/proc/{tid}/syscall", "rb") as file:
-            words = file.read().split()
+            fields = file.read().split()
         with open(f"/proc/{tid}/status", "rb") as file:
             status = file.read()
     except OSError:
         return None
-    if len(words) < 7 or not words[0].isdigit():
+    if len(fields) < 7 or not fields[0].isdigit():
         return None
-    at = status.index(b"\nvoluntary_ctxt_switches:") + 25
-    arguments = tuple(int(word, 16) for word in words[1:7])
-    return Standstill(int(words[0]), arguments, int(status[at : status.index(b"\n", at)]))
+    start = status.index(b"\nvoluntary_ctxt_switches:") + 25
+    arguments = tuple(int(field, 16) for field in fields[1:7])
+    return BlockedSyscall(int(fields[0]), arguments, int(status[start : status.index(b"\n", start)]))
 
 
 def sockets(tid: int) -> dict[int, int]:
-    """The inode of each socket, by its number. Raises OSError."""
-    found = {}
+    """Return the inode of each socket of a thread, by descriptor number. Raises OSError."""
+    inodes = {}
     for name in os.listdir(f"/proc/{tid}/fd"):
         with suppress(FileNotFoundError):
             if (link := os.readlink(f"/proc/{tid}/fd/{name}")).startswith("socket:["):
-                found[int(name)] = int(link[8:-1])
-    return found
+                inodes[int(name)] = int(link[8:-1])
+    return inodes
 
 
 def descriptors_of_kind(tid: int, link: str) -> list[int]:
-    """The numbers of all descriptors whose /proc link reads `link`, such as `anon_inode:[eventpoll]`."""
-    found = []
+    """Return the numbers of all descriptors whose /proc link is `link`, such as `anon_inode:[eventpoll]`."""
+    numbers = []
     try:
         names = os.listdir(f"/proc/{tid}/fd")
     except OSError:
-        return []  # gone
+        return []  # the thread has exited
     for name in names:
         try:
             if os.readlink(f"/proc/{tid}/fd/{name}") == link:
-                found.append(int(name))
+                numbers.append(int(name))
         except OSError:
             continue  # closed meanwhile
-    return found
+    return numbers
 
 
 def descriptors_below(process: int | str, directory: str) -> list[int]:
-    """The numbers of all descriptors of files in a directory."""
-    found = []
+    """Return the numbers of a process's descriptors for files in this directory."""
+    numbers = []
     for name in os.listdir(f"/proc/{process}/fd"):
         try:
             if os.path.dirname(os.readlink(f"/proc/{process}/fd/{name}")) == directory:
-                found.append(int(name))
+                numbers.append(int(name))
         except OSError:
-            continue  # the listing's own
-    return found
+            continue  # the descriptor that listdir itself used
+    return numbers
 
 
 def same_socket(tid: int, ours: int) -> list[int]:
-    """The numbers under which the thread's process has the socket that is our descriptor `ours`."""
+    """Return the descriptor numbers at which the thread has the same socket as our descriptor `ours`."""
     return descriptors_of_kind(tid, f"socket:[{os.fstat(ours).st_ino}]")
 
 
 def processes() -> list[int]:
-    """Every process there is."""
+    """Return the IDs of all visible processes."""
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 
 def threads(pid: int) -> list[int]:
-    """The threads of a process; none when it has gone."""
+    """Return the thread IDs of a process, or [] if it has exited."""
     try:
         return [int(name) for name in os.listdir(f"/proc/{pid}/task")]
     except OSError:
@@ -119,7 +122,7 @@ def threads(pid: int) -> list[int]:
 
 
 def network_namespace(pid: int) -> int:
-    """The inode of a process's network namespace; 0 when it has gone or may not be looked at."""
+    """Return the inode of a process's network namespace, or 0 if it has exited or cannot be inspected."""
     try:
         return os.stat(f"/proc/{pid}/ns/net").st_ino
     except OSError:

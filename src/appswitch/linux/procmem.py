@@ -1,4 +1,7 @@
-"""Another process's memory, by process_vm_readv(2) and process_vm_writev(2): page protection is respected."""
+"""Reads and writes another process's memory with process_vm_readv(2) and process_vm_writev(2).
+
+These calls respect page protection. All buffers are allocated once, because this runs for most trapped calls.
+"""
 
 from __future__ import annotations
 
@@ -10,29 +13,29 @@ import struct
 
 from appswitch.linux import seccomp
 
-_SIZE = 4096
+_BUFFER_SIZE = 4096
 
 
-class _Vector(ctypes.Structure):
+class _Iovec(ctypes.Structure):
     _fields_ = (("base", ctypes.c_void_p), ("length", ctypes.c_size_t))
 
 
-_buffer = ctypes.create_string_buffer(_SIZE)
-_local = _Vector(ctypes.addressof(_buffer), 0)
+_buffer = ctypes.create_string_buffer(_BUFFER_SIZE)
+_local = _Iovec(ctypes.addressof(_buffer), 0)
 _local_p = ctypes.byref(_local)
-_remotes = (_Vector * 2)()
+_remotes = (_Iovec * 2)()
 _remotes_p = ctypes.byref(_remotes)
-_one, _two = _remotes
-# For reading: our struct iovec and the other's, filled in one step.
-_PAIR = struct.Struct("@PNPN")
-_pair = ctypes.create_string_buffer(_PAIR.size)
-_pair_ours, _base = ctypes.addressof(_pair), ctypes.addressof(_buffer)
-_pair_other = _pair_ours + ctypes.sizeof(_Vector)
-_fill = _PAIR.pack_into
-_ID = struct.Struct("Q")
-_call = bytearray(_ID.size)
+_first_remote, _second_remote = _remotes
+# For reads: the local and the remote struct iovec, adjacent so that one call fills both.
+_IOVEC_PAIR = struct.Struct("@PNPN")
+_read_iovecs = ctypes.create_string_buffer(_IOVEC_PAIR.size)
+_read_local_address, _buffer_address = ctypes.addressof(_read_iovecs), ctypes.addressof(_buffer)
+_read_remote_address = _read_local_address + ctypes.sizeof(_Iovec)
+_pack_iovecs = _IOVEC_PAIR.pack_into
+_CALL_ID = struct.Struct("Q")
+_call_id_buffer = bytearray(_CALL_ID.size)
 _view = memoryview(_buffer).cast("B")
-# Without errno: whatever is wrong with the memory is EFAULT.
+# errno is not saved, because every failure is reported as EFAULT.
 _readv = ctypes.CDLL(None).process_vm_readv
 _writev = ctypes.CDLL(None).process_vm_writev
 for _function in (_readv, _writev):
@@ -48,13 +51,13 @@ for _function in (_readv, _writev):
 
 
 def read(tid: int, address: int, length: int) -> bytes:
-    """Exactly `length` bytes (at most 4096); OSError EFAULT when they are not all there."""
+    """Read exactly `length` bytes, at most 4096. Raises OSError (EFAULT) unless all of them are readable."""
     if length == 0:
         return b""
-    if length > _SIZE:
+    if length > _BUFFER_SIZE:
         raise ValueError(length)
-    _fill(_pair, 0, _base, length, address, length)
-    if _readv(tid, _pair_ours, 1, _pair_other, 1, 0) != length:
+    _pack_iovecs(_read_iovecs, 0, _buffer_address, length, address, length)
+    if _readv(tid, _read_local_address, 1, _read_remote_address, 1, 0) != length:
         raise OSError(errno.EFAULT, os.strerror(errno.EFAULT))
     return bytes(_view[:length])
 
@@ -62,34 +65,34 @@ def read(tid: int, address: int, length: int) -> bytes:
 def write(
     tid: int, listener: int, call_id: int, address: int, data: bytes, address2: int = 0, data2: bytes = b""
 ) -> None:
-    """All of `data`, and of `data2` at a second place (at most 4096 bytes in all), for a call that still waits.
+    """Write `data` at `address` and `data2` at `address2`, at most 4096 bytes in all, if the trapped call still waits.
 
-    OSError EFAULT when there is no such memory, ENOENT when the call is gone: then its thread goes on, and uses that
-    memory for something else. Nothing can make the question and the writing one step (seccomp_unotify(2)); they
-    follow each other as closely as Python lets them.
+    Raises OSError with EFAULT for bad memory, or with ENOENT if the call is gone, because its thread may then have
+    reused the memory. The check and the write cannot be atomic (seccomp_unotify(2)), so they are as close together as
+    possible.
     """
-    length = _stage(address, data, address2, data2)
+    length = _prepare_write(address, data, address2, data2)
     writev, local, remotes = _writev, _local_p, _remotes_p
-    call = _call
-    _ID.pack_into(call, 0, call_id)
+    call = _call_id_buffer
+    _CALL_ID.pack_into(call, 0, call_id)
     fcntl.ioctl(listener, seccomp.ID_VALID, call)
     if writev(tid, local, 1, remotes, 2, 0) != length:
         raise OSError(errno.EFAULT, os.strerror(errno.EFAULT))
 
 
 def write_unchecked(tid: int, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
-    """As `write`, for a thread that the caller knows to be waiting."""
-    length = _stage(address, data, address2, data2)
+    """Like `write`, for a thread that the caller knows to be waiting."""
+    length = _prepare_write(address, data, address2, data2)
     if _writev(tid, _local_p, 1, _remotes_p, 2, 0) != length:
         raise OSError(errno.EFAULT, os.strerror(errno.EFAULT))
 
 
-def _stage(address: int, data: bytes, address2: int, data2: bytes) -> int:
+def _prepare_write(address: int, data: bytes, address2: int, data2: bytes) -> int:
     """Fill the vectors for a write, and return its length."""
-    middle, length = len(data), len(data) + len(data2)
-    _view[:middle] = data
-    _view[middle:length] = data2
+    first_length, length = len(data), len(data) + len(data2)
+    _view[:first_length] = data
+    _view[first_length:length] = data2
     _local.length = length
-    _one.base, _one.length = address, middle
-    _two.base, _two.length = address2, length - middle
+    _first_remote.base, _first_remote.length = address, first_length
+    _second_remote.base, _second_remote.length = address2, length - first_length
     return length

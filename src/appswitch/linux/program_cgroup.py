@@ -1,8 +1,8 @@
-"""The control group of a program that stays in the host's network namespace (`run --generator kernel`).
+"""Manages the control group of a program that stays in the host's network namespace (`run --generator kernel`).
 
-It lies below the group in which the program was started, so the program stays in its systemd unit. Its name holds the
-inode of the program's private network namespace, which identifies the processes of every other program, and its
-virtual IP.
+The group is created below the one in which the program started, so the program stays in its systemd unit. Other
+programs are identified by the inode of their private network namespace, so the group's name holds that inode, followed
+by the program's virtual IP.
 """
 
 from __future__ import annotations
@@ -16,48 +16,47 @@ from contextlib import contextmanager, suppress
 from appswitch.linux import control_groups, procfs
 
 _PREFIX = "appswitch-net-"
-_MEMBER = re.compile(rf"^0::(.*?/{_PREFIX}(\d+)-([^/\n]*))(/|$)".encode(), re.MULTILINE)
+_MEMBERSHIP_LINE = re.compile(rf"^0::(.*?/{_PREFIX}(\d+)-([^/\n]*))(/|$)".encode(), re.MULTILINE)
 _RETRIES = 5
 
 
 def namespace_of(pid: int, host: int | None = None) -> int:
-    """The namespace that identifies a process's program; otherwise as `procfs.network_namespace`.
+    """Return the inode of the namespace that identifies a process's program, or else `procfs.network_namespace`.
 
-    `host`: the inode of our own network namespace, if the caller has it at hand.
+    `host` is the inode of our own network namespace, if the caller already has it.
     """
-    found = procfs.network_namespace(pid)
-    if found == (host or procfs.network_namespace(os.getpid())) and (match := _match(pid)):
-        # A user who may create groups could give one this name.
+    inode = procfs.network_namespace(pid)
+    if inode == (host or procfs.network_namespace(os.getpid())) and (match := _match_membership(pid)):
+        # Trust only groups that root owns, because a user who may create groups could forge the name.
         with suppress(OSError):
             if (own := control_groups.own()) and os.stat(os.fsencode(own.mount) + match[1]).st_uid == 0:
                 return int(match[2])
-    return found
+    return inode
 
 
 def of_group(pid: int) -> int:
-    """The namespace that a process's group is named after, whoever made the group; 0 if it is in no such group."""
-    match = _match(pid)
+    """Return the namespace inode in the name of a process's group, without checking its owner, or 0 if there is
+    none.
+    """
+    match = _match_membership(pid)
     return int(match[2]) if match else 0
 
 
 def address_of(pid: int) -> str | None:
-    """The virtual IP that a process's group is named after."""
-    match = _match(pid)
+    """Return the virtual IP in the name of a process's group, or None."""
+    match = _match_membership(pid)
     return match[3].decode(errors="replace") if match else None
 
 
-def _match(pid: int) -> re.Match[bytes] | None:
+def _match_membership(pid: int) -> re.Match[bytes] | None:
     with suppress(OSError), open(f"/proc/{pid}/cgroup", "rb", buffering=0) as file:
-        return _MEMBER.search(file.read())
+        return _MEMBERSHIP_LINE.search(file.read())
     return None
 
 
 @contextmanager
 def entered(namespace: int, address: str = "") -> Iterator[int]:
-    """Move this process into a new group, and yield its descriptor. Afterwards it leaves and removes the group.
-
-    Raises OSError.
-    """
+    """Move this process into a new group and yield its descriptor, then leave and remove the group. Raises OSError."""
     own = control_groups.own()
     if own is None:
         raise OSError(errno.ENOENT, "no cgroup2 file system is mounted")
@@ -73,7 +72,10 @@ def entered(namespace: int, address: str = "") -> Iterator[int]:
 
 
 def _enter(parent: str, name: str) -> int:
-    """Groups that a crash has left empty are removed first. So another start may remove ours before we are in it."""
+    """Create a group and enter it, after removing the empty groups that crashes have left.
+
+    Another starting program does the same and may remove ours while it is still empty, hence the retries.
+    """
     for other in os.listdir(parent):
         if other.startswith(_PREFIX):
             with suppress(OSError):
@@ -93,11 +95,12 @@ def _enter(parent: str, name: str) -> int:
 
 
 def is_group(fd: int) -> bool:
+    """Return whether the descriptor refers to a program's control group."""
     return _name(fd).startswith(_PREFIX) and os.path.exists(f"/proc/self/fd/{fd}/cgroup.procs")
 
 
 def remove(group: int) -> bool:
-    """Remove it, with the groups that its program has made. Returns False while a process is still in one."""
+    """Remove the group and any subgroups that its program has made. Return False while a process is still in one."""
     try:
         if is_group(group):
             for _, names, _, directory in os.fwalk(".", topdown=False, dir_fd=group):

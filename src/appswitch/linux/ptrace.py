@@ -1,4 +1,6 @@
-"""ptrace(2): the requests of a tracer, and making threads repeat their system calls without their noticing."""
+"""Wraps ptrace(2): the requests that a tracer needs, and a way to make a thread restart its system call
+transparently.
+"""
 
 from __future__ import annotations
 
@@ -11,11 +13,11 @@ GETSIGINFO, GETREGSET, SETREGSET, SEIZE, INTERRUPT, LISTEN = 0x4202, 0x4204, 0x4
 _GETSIGMASK, _SETSIGMASK = 0x420A, 0x420B
 O_TRACESYSGOOD, O_TRACEFORK, O_TRACEVFORK, O_TRACECLONE = 0x1, 0x2, 0x4, 0x8
 O_TRACEEXEC, O_TRACESECCOMP, O_EXITKILL = 0x10, 0x80, 0x100000
-#: A stop's code is a signal, with one of these events in its second byte.
+#: The status of a stop is a signal number, with one of these events in its second byte.
 EVENT_EXEC, EVENT_SECCOMP, EVENT_STOP = 4, 7, 128
-#: The code of a stop at a call's entry or exit.
+#: The status of a stop at the entry or exit of a system call.
 SYSCALL_STOP = signal.SIGTRAP | 0x80
-#: For wait(2): threads too.
+#: The flag __WALL of wait(2), which includes threads.
 WALL = 0x40000000
 _SYS_SECCOMP = 1
 
@@ -25,15 +27,15 @@ _ptrace.restype = ctypes.c_long
 _mask = ctypes.c_uint64()
 
 
-def request(what: int, tid: int, address: int = 0, data: int = 0) -> None:
-    """Raises OSError: ProcessLookupError if the thread was killed."""
-    if _ptrace(what, tid, address, data) < 0:
+def request(operation: int, tid: int, address: int = 0, data: int = 0) -> None:
+    """Make a ptrace request. Raises OSError, which is ProcessLookupError if the thread was killed."""
+    if _ptrace(operation, tid, address, data) < 0:
         code = ctypes.get_errno()
         raise OSError(code, os.strerror(code))
 
 
 def signal_mask(tid: int) -> int:
-    """The signals that a stopped thread blocks, as bits."""
+    """Return the mask of the signals that a stopped thread blocks."""
     request(_GETSIGMASK, tid, ctypes.sizeof(_mask), ctypes.addressof(_mask))
     return _mask.value
 
@@ -44,7 +46,7 @@ def set_signal_mask(tid: int, mask: int) -> None:
 
 
 def seccomp_data(tid: int) -> int | None:
-    """For a thread stopped by SIGSYS: the data of the filter's verdict; None if no filter has sent the signal."""
+    """Return the data of the seccomp verdict for a thread stopped by SIGSYS, or None if no filter sent the signal."""
     info = (ctypes.c_int * 32)()
     request(GETSIGINFO, tid, 0, ctypes.addressof(info))
     _, data, code = info[:3]
@@ -52,16 +54,21 @@ def seccomp_data(tid: int) -> int | None:
 
 
 def interrupt(tid: int) -> bool:
-    """Have the thread leave the call that it is blocked in; True if `release` is to follow. False: gone, or traced."""
+    """Interrupt a thread's blocking call. If this returns True, call `release`. False means exited or already
+    traced.
+    """
     return bool(_ptrace(SEIZE, tid, None, None) >= 0 and _ptrace(INTERRUPT, tid, None, None) >= 0)
 
 
-def let_go(tid: int) -> bool:
-    """Let it make its call again; False when it has not left it yet: one that waits for memory only does then."""
+def release(tid: int) -> bool:
+    """Detach from an interrupted thread, so that it restarts its call. Return False if it has not stopped yet.
+
+    A thread that waits for memory stops only after that wait.
+    """
     try:
         if not os.waitpid(tid, WALL | os.WNOHANG)[0]:
             return False
     except ChildProcessError:
-        return True  # it has ended
+        return True  # it has exited
     _ptrace(DETACH, tid, None, None)
     return True

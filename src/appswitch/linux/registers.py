@@ -1,4 +1,4 @@
-"""A stopped tracee's registers, as far as they describe a system call (PTRACE_GETREGSET)."""
+"""Reads and changes the registers that describe a stopped tracee's system call (PTRACE_GETREGSET), for the tracer."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ _NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
 
 
 class _Layout(NamedTuple):
-    """Indexes into the kernel's struct of 64-bit words."""
+    """The kernel's register struct: its size in 64-bit words, and the indexes of the registers in it."""
 
     words: int
     arguments: tuple[int, ...]
     result: int
     ip: int
     sp: int
-    #: Where a program puts the call's number.
+    #: The register in which a program passes the call's number.
     number: int
-    #: Where the kernel keeps it during the call; None if it has a register set of its own.
+    #: The register in which the kernel keeps that number during the call, or None if it has a separate register set.
     current: int | None
-    #: Bytes of the instruction that makes a call.
+    #: The size of the system call instruction, in bytes.
     instruction_size: int
 
 
@@ -40,33 +40,33 @@ _words = _bytes.cast("q")
 _words_vector, _current_vector = (
     (ctypes.c_size_t * 2)(ctypes.addressof(buffer), ctypes.sizeof(buffer)) for buffer in (_buffer, _current)
 )
-_WORDS, _CURRENT = ctypes.addressof(_words_vector), ctypes.addressof(_current_vector)
+_REGISTERS_IOVEC, _CALL_NUMBER_IOVEC = ctypes.addressof(_words_vector), ctypes.addressof(_current_vector)
 
 
 def result_of(tid: int) -> int:
-    """What the call that the thread is leaving returns: a value, or a negative errno. Raises OSError."""
-    ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _WORDS)
+    """Return the result of the call that the thread is leaving: a value or a negative errno. Raises OSError."""
+    ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
     result: int = _words[_LAYOUT.result]
     return result
 
 
 def set_last_argument(tid: int, value: int) -> None:
-    """Raises OSError."""
-    ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _WORDS)
+    """Set the sixth argument of the thread's system call. Raises OSError."""
+    ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
     _words[_LAYOUT.arguments[-1]] = value
-    ptrace.request(ptrace.SETREGSET, tid, _NT_PRSTATUS, _WORDS)
+    ptrace.request(ptrace.SETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
 
 
 class Registers:
-    """Those of a thread that has stopped in a system call which the kernel has not executed. Methods raise OSError.
+    """A snapshot of a thread that has stopped in a system call before the kernel executed it. Methods raise OSError.
 
-    Each method starts from this snapshot, so it also undoes whatever was set before.
+    Each method starts from the snapshot, so it also undoes any earlier change.
     """
 
     __slots__ = ("_saved", "_tid", "arguments", "ip", "number", "sp")
 
     def __init__(self, tid: int) -> None:
-        ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _WORDS)
+        ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
         self._tid, self._saved = tid, _buffer.raw
         self.number: int = _words[_LAYOUT.number if _LAYOUT.current is None else _LAYOUT.current]
         self.arguments: list[int] = [_words[index] for index in _LAYOUT.arguments]
@@ -74,12 +74,12 @@ class Registers:
         self.sp: int = _words[_LAYOUT.sp]
 
     def substitute(self, number: int, arguments: Sequence[int]) -> None:
-        """The thread is entering a call: make it this one."""
+        """Replace the call that the thread is entering with this one."""
         self._load(arguments)
         self._store(number)
 
     def rewind(self, number: int, arguments: Sequence[int]) -> None:
-        """The thread has left a call: make it execute the same instruction again, for this one."""
+        """Make a thread that has left a call execute the system call instruction again, with this call."""
         self._load(arguments)
         _words[_LAYOUT.ip] -= _LAYOUT.instruction_size
         _words[_LAYOUT.number] = number
@@ -92,14 +92,16 @@ class Registers:
         self._store(self.number if restartable else NO_CALL)
 
     def _load(self, arguments: Sequence[int]) -> None:
+        """Restore the snapshot to the buffer, with these arguments."""
         _bytes[:] = self._saved
         for index, value in zip(_LAYOUT.arguments, arguments, strict=False):
             _words[index] = value
 
     def _store(self, current: int) -> None:
+        """Write the buffer to the thread, with `current` as the number of the call in progress."""
         if _LAYOUT.current is None:
             _current.value = current
-            ptrace.request(ptrace.SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, _CURRENT)
+            ptrace.request(ptrace.SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, _CALL_NUMBER_IOVEC)
         else:
             _words[_LAYOUT.current] = current
-        ptrace.request(ptrace.SETREGSET, self._tid, _NT_PRSTATUS, _WORDS)
+        ptrace.request(ptrace.SETREGSET, self._tid, _NT_PRSTATUS, _REGISTERS_IOVEC)

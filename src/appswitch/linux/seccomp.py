@@ -1,4 +1,4 @@
-"""seccomp user notification (seccomp_unotify(2)): installing a filter, receiving calls, answering them."""
+"""Wraps seccomp user notification (seccomp_unotify(2)): installs a filter, receives trapped calls and answers them."""
 
 import ctypes
 import errno
@@ -28,20 +28,22 @@ _CONTINUE = 1
 
 _NOTIFICATION = struct.Struct("QIIiIQ6Q")
 _RESPONSE = struct.Struct("QqiI")
-_ADD = struct.Struct("QIIII")
+_ADDFD_REQUEST = struct.Struct("QIIII")
 _ID = struct.Struct("Q")
-_new = tuple.__new__  # what Call._make comes to
-# Requests are written in place: for `bytes` fcntl.ioctl() first makes an error, and then thinks better of it.
-_id, _response, _addition = bytearray(_ID.size), bytearray(_RESPONSE.size), bytearray(_ADD.size)
-_ZERO = bytes(_NOTIFICATION.size)
+_new_tuple = tuple.__new__  # a faster equivalent of Call._make
+# Requests use mutable buffers, because fcntl.ioctl() raises and discards an exception internally when given `bytes`.
+_id, _response, _addfd_request = bytearray(_ID.size), bytearray(_RESPONSE.size), bytearray(_ADDFD_REQUEST.size)
+_EMPTY_NOTIFICATION = bytes(_NOTIFICATION.size)
 
 
-class _Filter(ctypes.Structure):
+class _SockFprog(ctypes.Structure):
+    """struct sock_fprog."""
+
     _fields_ = (("length", ctypes.c_ushort), ("code", ctypes.c_char_p))
 
 
 class Call(NamedTuple):
-    """A trapped system call: the id that answers it, the calling thread, the call and its raw arguments."""
+    """A trapped system call (struct seccomp_notif): its ID, the calling thread, its number and its raw arguments."""
 
     id: int
     tid: int
@@ -58,17 +60,17 @@ class Call(NamedTuple):
 
 
 class AlreadyFiltered(Exception):
-    """The task has a listener already: one per task is all the kernel gives (EBUSY)."""
+    """The thread already has a seccomp listener, and the kernel allows only one (EBUSY)."""
 
 
 def install(program: bytes, *, listener: bool = True) -> int:
-    """Install a filter for this thread and what it becomes; returns the listener's descriptor (close-on-exec), or 0.
+    """Install a filter on this thread and its descendants. Return the close-on-exec listener, or 0 without `listener`.
 
-    Needs CAP_SYS_ADMIN in the task's user namespace; without it NO_NEW_PRIVS is set first. AlreadyFiltered; OSError.
+    Without CAP_SYS_ADMIN in its user namespace, NO_NEW_PRIVS is set first. Raises AlreadyFiltered or OSError.
     """
     if features.left_out(features.NOTIFY):
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
-    request = _Filter(len(program) // 8, program)
+    request = _SockFprog(len(program) // 8, program)
     for attempt in (0, 1):
         fd = libc.syscall(NR.seccomp, _SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request))
         if fd >= 0:
@@ -83,7 +85,7 @@ def install(program: bytes, *, listener: bool = True) -> int:
 
 
 def prefer_sync_wake_up(listener: int) -> bool:
-    """Have a trap switch straight from the program to the handler on its core (Linux 6.6); False where unknown."""
+    """Make a trap switch directly to the handler on the program's CPU (Linux 6.6). Return False if unsupported."""
     if features.left_out(features.SYNC_WAKE_UP):
         return False
     try:
@@ -94,26 +96,26 @@ def prefer_sync_wake_up(listener: int) -> bool:
 
 
 def receive(listener: int) -> Call | None:
-    """The next call; None when the thread that made it was interrupted or died meanwhile."""
-    buffer = bytearray(_ZERO)
+    """Return the next trapped call, or None if its thread was interrupted or has died meanwhile."""
+    buffer = bytearray(_EMPTY_NOTIFICATION)
     try:
         fcntl.ioctl(listener, _RECV, buffer)
     except OSError as error:
         if error.errno in (errno.ENOENT, errno.EINTR):
             return None
         raise
-    return _new(Call, _NOTIFICATION.unpack(buffer))
+    return _new_tuple(Call, _NOTIFICATION.unpack(buffer))
 
 
 def any_received(listener: int) -> bool:
-    """Is there a call that somebody has received and not answered (poll(2) says POLLOUT then)?"""
+    """Return whether any call has been received but not answered. poll(2) reports that as POLLOUT."""
     poll = select.poll()
     poll.register(listener, select.POLLOUT)
     return bool(poll.poll(0))
 
 
 def valid(listener: int, call_id: int) -> bool:
-    """Does the thread still wait for this answer?"""
+    """Return whether the thread is still waiting for the answer to this call."""
     if listener < 0:
         return False
     try:
@@ -125,18 +127,18 @@ def valid(listener: int, call_id: int) -> bool:
 
 
 def answer(listener: int, call_id: int, value: int, error: int = 0) -> bool:
-    """Answer with a value, or with an errno; False when the call is gone (its thread was interrupted or died)."""
+    """Answer a call with a value or an errno. Return False if its thread was interrupted or has died."""
     return _send(listener, call_id, value, -error, 0)
 
 
 def proceed(listener: int, call_id: int) -> bool:
-    """Let the kernel carry the call out itself ("continue"). Only where the outcome cannot do harm."""
+    """Let the kernel execute the call itself. Use this only where no outcome of the call can do harm."""
     return _send(listener, call_id, 0, 0, _CONTINUE)
 
 
 def _send(listener: int, call_id: int, value: int, error: int, flags: int) -> bool:
     if listener < 0:
-        return False  # the whole program has ended
+        return False  # the whole program has exited
     _RESPONSE.pack_into(_response, 0, call_id, value, error, flags)
     try:
         fcntl.ioctl(listener, _SEND, _response)
@@ -148,20 +150,21 @@ def _send(listener: int, call_id: int, value: int, error: int, flags: int) -> bo
 
 
 def replace_fd(listener: int, call_id: int, source: int, target: int, cloexec: bool) -> None:
-    """Put our descriptor `source` at the caller's number `target`; the call is still to be answered."""
-    _ADD.pack_into(_addition, 0, call_id, _ADDFD_SETFD, source, target, _cloexec(cloexec))
-    fcntl.ioctl(listener, _ADDFD, _addition)
+    """Install our descriptor `source` as the caller's descriptor `target`. The call must still be answered."""
+    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SETFD, source, target, _cloexec(cloexec))
+    fcntl.ioctl(listener, _ADDFD, _addfd_request)
 
 
 def hand_over(listener: int, call_id: int, source: int, cloexec: bool) -> int:
-    """Give the caller a new descriptor and answer the call with its number, in one atomic step; that number.
+    """Atomically give the caller a new descriptor and answer the call with its number. Return that number.
 
-    OSError: ENOENT or ESRCH when the call is gone and nothing was given, EMFILE as the caller's limit has it. Must not
-    be interrupted: the kernel would answer the call with 0 and give nothing. (ADDFD, then SEND, would lose what it gave
-    whenever a signal meets the answer: SEND succeeds then, and nobody hears it.)
+    Raises OSError: ENOENT or ESRCH if the call is gone and nothing was installed, or EMFILE at the caller's limit. A
+    signal must not interrupt this, or the kernel answers the call with 0 and installs nothing. A separate ADDFD and
+    SEND would leak the descriptor when a signal races with the answer: SEND succeeds, but the caller never gets the
+    result.
     """
-    _ADD.pack_into(_addition, 0, call_id, _ADDFD_SEND, source, 0, _cloexec(cloexec))
-    number: int = fcntl.ioctl(listener, _ADDFD, _addition)
+    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SEND, source, 0, _cloexec(cloexec))
+    number: int = fcntl.ioctl(listener, _ADDFD, _addfd_request)
     return number
 
 

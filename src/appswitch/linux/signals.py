@@ -1,26 +1,26 @@
-"""What other processes do when they get a signal (proc_pid_stat(5))."""
+"""Reads which signals another process ignores or handles (proc_pid_stat(5))."""
 
 from __future__ import annotations
 
 from typing import NamedTuple
 
-_IGNORED, _HANDLED = 30, 31  # words after the name of the command
+_SIGIGNORE_FIELD, _SIGCATCH_FIELD = 30, 31  # indexes of the fields after the command name
 
 
 class Dispositions(NamedTuple):
-    """Sets of signals, as bits from 1 << 0 for the first; real-time signals are not among them."""
+    """Bit masks of signals, in which bit 0 is signal 1. Real-time signals are not included."""
 
     ignored: int
     handled: int
 
     def are_default(self, number: int) -> bool:
-        """Is this signal neither ignored nor handled?"""
+        """Return whether this signal is neither ignored nor handled."""
         return not (self.ignored | self.handled) >> number - 1 & 1
 
 
 def dispositions(tid: int) -> Dispositions:
-    """Those of a thread's process; OSError when it has gone."""
-    with open(f"/proc/{tid}/stat", "rb", 0) as file:  # half as long as its "status" takes
+    """Return the signal dispositions of a thread's process. Raises OSError if it has exited."""
+    with open(f"/proc/{tid}/stat", "rb", 0) as file:  # twice as fast as reading "status"
         data = file.read()
-    words = data[data.rindex(b")") + 2 :].split()
-    return Dispositions(int(words[_IGNORED]), int(words[_HANDLED]))
+    fields = data[data.rindex(b")") + 2 :].split()
+    return Dispositions(int(fields[_SIGIGNORE_FIELD]), int(fields[_SIGCATCH_FIELD]))

@@ -9,13 +9,13 @@ SO_PEERNAME, SO_ACCEPTCONN, SO_PEERSEC, SO_SNDBUFFORCE, SO_RCVBUFFORCE, SO_PASSS
 SO_PROTOCOL, SO_DOMAIN, SO_INCOMING_CPU, SO_COOKIE, SO_PEERGROUPS, SO_ZEROCOPY = 38, 39, 49, 57, 59, 60
 SO_BINDTOIFINDEX, SO_RCVTIMEO_NEW, SO_NETNS_COOKIE, SO_BUF_LOCK, SO_TXREHASH = 62, 66, 71, 72, 74
 SO_PASSPIDFD, SO_PEERPIDFD, SO_PASSRIGHTS, SO_INQ = 76, 77, 83, 84
-#: When data came, or went, is told by TCP alone: SO_TIMESTAMP, SO_TIMESTAMPNS, SO_TIMESTAMPING, old and new.
+#: SO_TIMESTAMP, SO_TIMESTAMPNS and SO_TIMESTAMPING, old and new. They work on TCP, but not on Unix streams.
 SO_TIMESTAMPS = (29, 35, 37, 63, 64, 65)
-#: Of every socket, also a Unix one: SO_DEBUG, BROADCAST, NO_CHECK, RXQ_OVFL, WIFI_STATUS, PEEK_OFF, NOFCS,
-#: SELECT_ERR_QUEUE, MAX_PACING_RATE, RCVMARK, RCVPRIORITY. Not those that take a privilege (MARK, BUSY_POLL …): the
-#: program's is not the switch's.
-SO_OF_ALL = (1, 6, 11, 40, 41, 42, 43, 45, 47, 75, 82)
-#: By which a BPF program shares out what comes to several sockets of one port: SO_ATTACH_REUSEPORT_CBPF, _EBPF.
+#: Options that every socket has, even a Unix one: SO_DEBUG, BROADCAST, NO_CHECK, RXQ_OVFL, WIFI_STATUS, PEEK_OFF,
+#: NOFCS, SELECT_ERR_QUEUE, MAX_PACING_RATE, RCVMARK, RCVPRIORITY. Privileged ones (MARK, BUSY_POLL …) are omitted,
+#: because the program's privileges differ from the switch's.
+SO_GENERIC = (1, 6, 11, 40, 41, 42, 43, 45, 47, 75, 82)
+#: SO_ATTACH_REUSEPORT_CBPF and _EBPF, which let a BPF program distribute traffic among the sockets of one port.
 REUSEPORT_PROGRAMS = (51, 52)
 
 #: IPPROTO_IP and IPPROTO_IPV6 (linux/in.h, linux/in6.h).

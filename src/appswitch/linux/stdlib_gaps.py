@@ -1,4 +1,4 @@
-"""Names of the standard library that a Python lacks when it was built for old kernels, as conda's and uv's are."""
+"""Adds the standard library names that are missing from a Python built for old kernels, such as conda's or uv's."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ NAMES: dict[object, dict[str, object]] = {
 
 
 def fill() -> None:
-    """Add the names that are missing. Those that are there stay."""
+    """Add the names that are missing, without replacing existing ones."""
     for module, names in NAMES.items():
         for name, value in names.items():
             vars(module).setdefault(name, value)

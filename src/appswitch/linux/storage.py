@@ -1,4 +1,4 @@
-"""Files that survive a power cut, and disk space that is reserved before it is needed."""
+"""Writes files so that they survive a power cut, and reserves disk space before it is needed."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def write_all(files: Sequence[File], directory_mode: int = 0o700, suffix: str = 
 
 def remove_durably(path: str) -> bool:
     """Remove a file so that a power cut cannot bring it back. Returns whether it existed. Raises OSError."""
-    if not os.path.lexists(path):  # on a read-only file system, unlink() fails with EROFS even then
+    if not os.path.lexists(path):  # on a read-only file system, unlink() fails even for a missing file
         return False
     os.unlink(path)
     _sync_directory(_parent(path))
@@ -91,9 +91,9 @@ def _sync_directory(path: str) -> None:
 
 
 def reserve(file: str | int, size: int) -> None:
-    """Make a file, or that behind a descriptor, at least so long and without holes. OSError ENOSPC.
+    """Allocate the first `size` bytes of a file, given by path or descriptor. Raises OSError (ENOSPC).
 
-    What is written to it or to a mapping of it later cannot fail for lack of room; a mapping would raise SIGBUS.
+    Later writes to that range cannot run out of space, which would raise SIGBUS in a memory mapping.
     """
     fd = os.open(file, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600) if isinstance(file, str) else file
     try:

@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
-#: In order of precedence.
+#: The directories of unit files, in order of precedence.
 _SEARCH_PATH = (
     "/etc/systemd/system.control",
     "/run/systemd/system.control",
@@ -33,17 +33,17 @@ Settings = dict[str, list[str]]
 
 
 def of_process(pid: int) -> dict[str, Settings]:
-    """Its slices and its unit, outermost first; empty without systemd."""
+    """Return the settings of a process's slices and unit by name, outermost first. It is empty without systemd."""
     units = units_in(_read(f"/proc/{pid}/cgroup"))
     if not units:
         return {}
-    wanted = [*os.environ.get("SYSTEMD_UNIT_PATH", "").split(":"), *_SEARCH_PATH]
-    directories = list(filter(os.path.isdir, wanted))
+    search_path = [*os.environ.get("SYSTEMD_UNIT_PATH", "").split(":"), *_SEARCH_PATH]
+    directories = list(filter(os.path.isdir, search_path))
     return {unit: parse(map(_read, files_of(unit, directories))) for unit in ["-.slice", *units]}
 
 
 def units_in(cgroups: str) -> list[str]:
-    """The system units in the text of /proc/PID/cgroup. Groups below a service or scope belong to that unit."""
+    """Return the system units in the text of /proc/PID/cgroup. Groups below a service or scope belong to that unit."""
     path = next((line[4:] for line in cgroups.split("\n") if line.startswith("0::/")), "")
     units = []
     for name in path.split("/"):
@@ -55,12 +55,12 @@ def units_in(cgroups: str) -> list[str]:
 
 
 def files_of(unit: str, directories: Sequence[str]) -> list[str]:
-    """Its unit file and its drop-ins, in the order in which they apply."""
+    """Return the paths of a unit's file and its drop-ins, in the order in which they apply."""
     stem, _, kind = unit.rpartition(".")
     prefix, instance, _ = stem.partition("@")
     names = [unit, f"{prefix}@.{kind}"] if instance else [unit]
     main = [path for name in names for directory in directories if os.path.exists(path := f"{directory}/{name}")]
-    names += [f"{prefix[: at + 1]}.{kind}" for at in reversed(range(1, len(prefix))) if prefix[at] == "-"]
+    names += [f"{prefix[: index + 1]}.{kind}" for index in reversed(range(1, len(prefix))) if prefix[index] == "-"]
     folders = [f"{directory}/{name}.d" for group in (names, [kind]) for directory in directories for name in group]
     drop_ins: dict[str, str] = {}
     for folder in folders:

@@ -1,4 +1,4 @@
-"""What a TCP socket's queues hold, in bytes. A FIN counts as one byte of the send queue (tcp(7))."""
+"""Measures a TCP socket's queues, in bytes. A FIN counts as one byte of the send queue (tcp(7))."""
 
 from __future__ import annotations
 
@@ -12,32 +12,32 @@ _SIOCINQ, _SIOCOUTQ, _SIOCOUTQNSD, _SIOCATMARK = 0x541B, 0x5411, 0x894B, 0x8905
 _TCP_INQ = 36
 
 
-def _ask(sock: _socket.socket, request: int) -> int:
+def _ioctl(sock: _socket.socket, request: int) -> int:
     return int.from_bytes(fcntl.ioctl(sock.fileno(), request, bytes(4)), sys.byteorder)
 
 
 def unread(sock: _socket.socket) -> int:
-    return _ask(sock, _SIOCINQ)
+    return _ioctl(sock, _SIOCINQ)
 
 
 def unsent(sock: _socket.socket) -> int:
-    return _ask(sock, _SIOCOUTQNSD)
+    return _ioctl(sock, _SIOCOUTQNSD)
 
 
 def unacknowledged(sock: _socket.socket) -> int:
-    """Includes what is unsent."""
-    return _ask(sock, _SIOCOUTQ)
+    """Return the number of bytes that the peer has not acknowledged, including unsent ones."""
+    return _ioctl(sock, _SIOCOUTQ)
 
 
 def is_at_urgent_byte(sock: _socket.socket) -> bool:
-    return bool(_ask(sock, _SIOCATMARK))
+    return bool(_ioctl(sock, _SIOCATMARK))
 
 
 def has_received_fin(sock: _socket.socket) -> bool:
-    """Whether the peer ended its stream before this socket failed. Clears the error. Needs SO_OOBINLINE.
+    """Return whether the peer sent a FIN before this socket failed. This clears the error, and needs SO_OOBINLINE.
 
-    recv() cannot tell: once the error is cleared, a cut stream ends like a whole one. But TCP_INQ counts a FIN, and
-    SIOCINQ does not.
+    recv() cannot tell, because a truncated stream ends like a complete one once the error is cleared. But TCP_INQ
+    counts a FIN, and SIOCINQ does not.
     """
     sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
     sock.setsockopt(socket.IPPROTO_TCP, _TCP_INQ, 1)

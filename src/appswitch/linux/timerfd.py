@@ -1,4 +1,4 @@
-"""timerfd_create(2): a timer as a descriptor. Of two processes that hold it, one winds it and one hears it run out."""
+"""Wraps timerfd_create(2), a timer as a descriptor. One process can set it while another waits for it to expire."""
 
 from __future__ import annotations
 
@@ -8,23 +8,23 @@ import time
 
 from appswitch.linux.libc import call
 
-_TIMES = struct.Struct("qqqq")
+_ITIMERSPEC = struct.Struct("qqqq")
 
 
 def create() -> int:
-    """A timer of the monotonic clock that does not run (close-on-exec, non-blocking)."""
+    """Return a stopped timer on the monotonic clock. It is close-on-exec and non-blocking."""
     return call("timerfd_create", time.CLOCK_MONOTONIC, os.O_CLOEXEC | os.O_NONBLOCK)
 
 
-def wind(fd: int, seconds: float) -> None:
-    """Make it readable once after so long, whatever was set before; 0 stops it."""
+def set_timeout(fd: int, seconds: float) -> None:
+    """Make the timer expire once after `seconds`, replacing any earlier setting. Zero stops it."""
     whole = int(seconds)
-    call("timerfd_settime", fd, 0, _TIMES.pack(0, 0, whole, int((seconds - whole) * 1e9)), None)
+    call("timerfd_settime", fd, 0, _ITIMERSPEC.pack(0, 0, whole, int((seconds - whole) * 1e9)), None)
 
 
-def ran_out(fd: int) -> bool:
-    """Has it run out since this was asked last?"""
+def has_expired(fd: int) -> bool:
+    """Return whether the timer has expired since the last call."""
     try:
         return bool(os.read(fd, 8))
     except BlockingIOError:
-        return False  # it was wound again, or stopped
+        return False  # it was set again, or stopped

@@ -27,7 +27,7 @@ class Timers:
         self._timer_ids = itertools.count(1)
 
     def call_at(self, deadline: float, callback: Callback) -> int:
-        """Returns a positive id for `cancel`."""
+        """Schedule a callback, and return a positive ID for `cancel`."""
         timer = next(self._timer_ids)
         self._scheduled[timer] = callback
         heapq.heappush(self._timers, (deadline, timer))
@@ -37,7 +37,7 @@ class Timers:
         return self.call_at(self.now() + seconds, callback)
 
     def cancel(self, timer: int) -> None:
-        """The loop will not wake up for it. An unknown or expired id is ignored."""
+        """Cancel a timer, so that the loop does not wake up for it. An unknown or expired ID is ignored."""
         heap, scheduled = self._timers, self._scheduled
         scheduled.pop(timer, None)
         while heap and heap[0][1] not in scheduled:
@@ -47,7 +47,7 @@ class Timers:
             heapq.heapify(heap)
 
     def next_timeout(self) -> float | None:
-        """Seconds until the next timer; None if there is none."""
+        """Return the seconds until the next timer, or None if there is none."""
         return min(max(0.0, self._timers[0][0] - self.now()), _MAX_TIMEOUT) if self._timers else None
 
     def run_timers(self, now: float) -> None:
@@ -72,7 +72,7 @@ class Timer:
         return self._id in self._timers._scheduled
 
     def start(self, seconds: float) -> None:
-        """Replaces an earlier deadline."""
+        """Schedule the callback after `seconds`, replacing any earlier deadline."""
         self.start_at(self._timers.now() + seconds)
 
     def start_at(self, deadline: float) -> None:

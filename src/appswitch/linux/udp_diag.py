@@ -1,6 +1,6 @@
-"""sock_diag(7) for UDP in one network namespace: who takes a datagram, what is bound, and when that ends.
+"""Queries the UDP sockets of one network namespace with sock_diag(7), and reports when any is destroyed.
 
-UDP has no listen(): what the kernel would do with a datagram is asked of the kernel.
+UDP has no listen() to trap, so the relay asks the kernel which ports are bound and whether a datagram has a receiver.
 """
 
 from __future__ import annotations
@@ -14,21 +14,21 @@ from typing import NamedTuple
 from appswitch.linux import netlink_frames as frames
 
 _BY_FAMILY = 20
-_ALL, _ESTABLISHED = 0xFFFFFFFF, 1  # all states; TCP_ESTABLISHED
+_ALL_STATES, _ESTABLISHED = 0xFFFFFFFF, 1  # all states; TCP_ESTABLISHED
 _V6ONLY = 11  # INET_DIAG_SKV6ONLY
 _SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1
-_DESTROYED = (2, 4)  # SKNLGRP_INET_UDP_DESTROY, SKNLGRP_INET6_UDP_DESTROY
+_DESTROY_GROUPS = (2, 4)  # SKNLGRP_INET_UDP_DESTROY, SKNLGRP_INET6_UDP_DESTROY
 
-_QUESTION = struct.Struct("=BBBBI")
-_ID = struct.Struct("!HH16s16s")
+_REQUEST_HEADER = struct.Struct("=BBBBI")
+_SOCKET_ID = struct.Struct("!HH16s16s")
 _INTERFACE, _LOOPBACK = struct.Struct("=I"), 1
 _ANY_COOKIE = b"\xff" * 8
-# struct inet_diag_msg: 4 bytes (the second is the state), then the socket's id (ports, addresses, interface, cookie)
-_PORT_AT, _ADDRESS_AT, _INTERFACE_AT, _COOKIE_AT, _ATTRIBUTES_AT = 4, 8, 40, 44, 72
+# Offsets in struct inet_diag_msg. Its second byte is the socket's state.
+_PORT_OFFSET, _ADDRESS_OFFSET, _INTERFACE_OFFSET, _COOKIE_OFFSET, _ATTRIBUTES_OFFSET = 4, 8, 40, 44, 72
 
 
 class UdpSocket(NamedTuple):
-    """A UDP socket that has a port. `address` is packed; `dual`: an IPv6 one that takes IPv4 too."""
+    """A bound UDP socket. `address` is packed, and `dual` means that it is an IPv6 socket that receives IPv4 too."""
 
     cookie: int
     address: bytes
@@ -38,81 +38,83 @@ class UdpSocket(NamedTuple):
 
 
 class UdpDiag:
-    """On a socket that sock_diag.open_socket gave in that namespace and that nobody else reads; not closed here.
+    """Queries one namespace through a socket from `sock_diag.open_socket`. The caller owns it, and must not read it.
 
-    `ended` is called when it is heard that UDP sockets were destroyed, whatever was asked then.
+    `on_destroyed` is called when a UDP socket's destruction is reported, which can happen during any query.
     """
 
     def __init__(self, netlink: socket.socket) -> None:
         self.socket = netlink
-        self.ended: Callable[[], None] = lambda: None
-        self._number = 0
-        #: By port, the interface that a socket was bound to at the last `bound`: only a lookup that names it finds it.
+        self.on_destroyed: Callable[[], None] = lambda: None
+        self._sequence = 0
+        #: Maps a port to the interface that its socket was bound to at the last `bound`. A lookup must name it.
         self._interfaces: dict[int, int] = {}
 
-    def takes(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
-        """Has the kernel a socket for a datagram with these (packed) addresses? None is delivered for it."""
+    def has_receiver(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
+        """Return whether a socket would receive a datagram with these packed addresses. Nothing is sent to it."""
         family = socket.AF_INET if len(source) == 4 else socket.AF_INET6
-        question = _QUESTION.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL)
-        question += _ID.pack(source_port, port, source, destination)
-        question += _INTERFACE.pack(self._interfaces.get(port, 0)) + _ANY_COOKIE
-        # Without an answer the datagram itself must find out.
-        return all(kind != frames.ERROR for kind, _ in self._ask(frames.REQUEST, question))
+        request = _REQUEST_HEADER.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL_STATES)
+        request += _SOCKET_ID.pack(source_port, port, source, destination)
+        request += _INTERFACE.pack(self._interfaces.get(port, 0)) + _ANY_COOKIE
+        # Without a reply, assume so; delivering the datagram will show.
+        return all(kind != frames.ERROR for kind, _ in self._query(frames.REQUEST, request))
 
     def bound(self) -> list[UdpSocket]:
-        """Those that have a port, of both families."""
-        found = []
+        """Return all bound UDP sockets, of both families."""
+        sockets = []
         self._interfaces = {}
         for family in (socket.AF_INET, socket.AF_INET6):
-            question = _QUESTION.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL) + bytes(40) + _ANY_COOKIE
-            for kind, body in self._ask(frames.DUMP, question):
+            request = _REQUEST_HEADER.pack(family, socket.IPPROTO_UDP, 0, 0, _ALL_STATES) + bytes(40) + _ANY_COOKIE
+            for kind, body in self._query(frames.DUMP, request):
                 if kind != _BY_FAMILY:
                     continue
-                (port,) = struct.unpack_from("!H", body, _PORT_AT)
-                if (interface := _INTERFACE.unpack_from(body, _INTERFACE_AT)[0]) > _LOOPBACK:
+                (port,) = struct.unpack_from("!H", body, _PORT_OFFSET)
+                if (interface := _INTERFACE.unpack_from(body, _INTERFACE_OFFSET)[0]) > _LOOPBACK:
                     self._interfaces[port] = interface
-                low, high = struct.unpack_from("=II", body, _COOKIE_AT)
-                address = body[_ADDRESS_AT : _ADDRESS_AT + (4 if family == socket.AF_INET else 16)]
-                dual = family == socket.AF_INET6 and frames.attributes(body, _ATTRIBUTES_AT).get(_V6ONLY) == b"\0"
-                found.append(UdpSocket(low | high << 32, address, port, dual, body[1] == _ESTABLISHED))
-        return found
+                low, high = struct.unpack_from("=II", body, _COOKIE_OFFSET)
+                address = body[_ADDRESS_OFFSET : _ADDRESS_OFFSET + (4 if family == socket.AF_INET else 16)]
+                dual = family == socket.AF_INET6 and frames.attributes(body, _ATTRIBUTES_OFFSET).get(_V6ONLY) == b"\0"
+                sockets.append(UdpSocket(low | high << 32, address, port, dual, body[1] == _ESTABLISHED))
+        return sockets
 
-    def watch_ends(self) -> None:
-        """From now on the socket is readable when a UDP socket was destroyed."""
-        for group in _DESTROYED:
+    def watch_destruction(self) -> None:
+        """Subscribe to notifications, so that the socket becomes readable when a UDP socket is destroyed."""
+        for group in _DESTROY_GROUPS:
             with suppress(OSError):
                 self.socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
 
-    def hear(self) -> None:
-        """Take in what was told of destroyed sockets."""
-        heard = False
+    def read_notifications(self) -> None:
+        """Read all pending notifications, and call `on_destroyed` if there were any."""
+        notified = False
         while True:
             try:
                 self.socket.recv(4096, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 break
             except OSError:
-                pass  # too much was told at a time
-            heard = True
-        if heard:
-            self.ended()
+                pass  # the notifications overflowed the buffer
+            notified = True
+        if notified:
+            self.on_destroyed()
 
-    def _ask(self, flags: int, question: bytes) -> Iterator[tuple[int, bytes]]:
-        """The answers, which are there as soon as the question was sent; what is told between them is noted."""
-        self.hear()
-        self._number = self._number % 0xFFFF + 1
-        self.socket.send(frames.pack(_BY_FAMILY, flags, question, self._number))
+    def _query(self, flags: int, request: bytes) -> Iterator[tuple[int, bytes]]:
+        """Send a request and yield its replies, which are available immediately. Handle any notifications among
+        them.
+        """
+        self.read_notifications()
+        self._sequence = self._sequence % 0xFFFF + 1
+        self.socket.send(frames.pack(_BY_FAMILY, flags, request, self._sequence))
         while True:
             try:
                 data = self.socket.recv(1 << 16, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return
             except OSError:
-                self.ended()
+                self.on_destroyed()
                 continue
-            for kind, number, body in frames.messages(data):
-                if number != self._number:
-                    self.ended()
+            for kind, sequence, body in frames.messages(data):
+                if sequence != self._sequence:
+                    self.on_destroyed()
                 elif kind == frames.DONE:
                     return
                 else:

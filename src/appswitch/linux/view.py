@@ -1,6 +1,6 @@
-"""Socket calls on descriptors that come and go, without making and unmaking a socket object for each.
+"""Makes socket calls on short-lived descriptors without the cost of creating a socket object for each.
 
-A view is a socket object that does not own its descriptor: there is one for every number that was ever borrowed.
+A view is a socket object that does not own its descriptor. One is cached for every descriptor number that was used.
 """
 
 from __future__ import annotations
@@ -14,29 +14,30 @@ from typing import TypeAlias
 View: TypeAlias = _socket.socket
 
 _views: dict[int, View] = {}
-_get = _views.get
+_cached_view = _views.get
 
 
 def view(fd: int) -> View:
-    """The view of descriptor `fd`, which need not be a socket. getsockname() goes by the address it gets."""
-    return _get(fd) or _views.setdefault(fd, _make(fd))
+    """Return the view of `fd`, which need not be a socket. getsockname() decodes by the address's own family."""
+    return _cached_view(fd) or _views.setdefault(fd, _make(fd))
 
 
 def _make(fd: int) -> View:
-    """A view, made while a socket of our own is at that number: making one asks for the socket's name, for which
-    the kernel takes a lock that the socket's program may hold; and what is no socket has none.
+    """Create a view while a temporary socket of ours occupies the number `fd`.
+
+    The constructor calls getsockname(), which fails on other files and takes a lock that the socket's program may hold.
     """
-    pattern = _socket.socket(AF_UNIX, SOCK_STREAM)
-    kept = fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 0)
+    temporary = _socket.socket(AF_UNIX, SOCK_STREAM)
+    saved_fd = fcntl.fcntl(fd, fcntl.F_DUPFD_CLOEXEC, 0)
     try:
-        os.dup2(pattern.fileno(), fd, inheritable=False)
+        os.dup2(temporary.fileno(), fd, inheritable=False)
         return _socket.socket(AF_UNIX, SOCK_STREAM, 0, fd)
     finally:
-        os.dup2(kept, fd, inheritable=False)
-        os.close(kept)
-        pattern.close()
+        os.dup2(saved_fd, fd, inheritable=False)
+        os.close(saved_fd)
+        temporary.close()
 
 
 def release(borrowed: View) -> None:
-    """Close the descriptor that is viewed."""
+    """Close the descriptor behind a view."""
     os.close(borrowed.fileno())

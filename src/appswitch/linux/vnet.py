@@ -1,9 +1,8 @@
-"""The virtio-net header: what a packet's checksum and length leave to whoever takes it.
+"""Encodes the virtio-net header, which says what checksum and segmentation work is left for a packet's receiver.
 
-Virtio 1.2, 5.1.6, as TUN devices (Documentation/networking/tuntap.rst) and packet sockets (packet(7),
-PACKET_VNET_HDR) speak it; its numbers are in the machine's byte order. With it checksums are not computed that
-nobody looks at, and a batch that was sent with UDP_SEGMENT (udp(7)) stays one packet up to the socket that takes it:
-whole with UDP_GRO, else the receiver's kernel cuts it.
+TUN devices (Documentation/networking/tuntap.rst) and packet sockets (packet(7), PACKET_VNET_HDR) use it as in Virtio
+1.2, 5.1.6, in native byte order. It avoids computing checksums that are never verified. A batch sent with UDP_SEGMENT
+(udp(7)) stays one packet up to the receiving socket, which gets it whole with UDP_GRO, or else segmented.
 """
 
 import struct
@@ -11,18 +10,18 @@ from typing import NamedTuple
 
 SIZE = 10
 MAX_SEGMENTS = 128
-"""Datagrams of a batch: UDP_MAX_SEGMENTS."""
+"""The maximum number of datagrams in a batch (UDP_MAX_SEGMENTS)."""
 
 _HEADER = struct.Struct("=BBHHHH")
 _NEEDS_CHECKSUM, _UDP_L4 = 1, 5
-_UDP_HEADER, _CHECKSUM_AT = 8, 6
+_UDP_HEADER, _CHECKSUM_OFFSET = 8, 6
 
 
 class Unfinished(NamedTuple):
-    """What is left to be done for a packet; nothing where both are 0.
+    """The offloaded work that remains for a packet. There is none if both fields are 0.
 
-    `start`: of the UDP header, whose checksum covers the addresses, protocol and length alone. `segment`: the packet
-    is a batch, and that many bytes are a datagram's; the last one's may be fewer.
+    `start` is the offset of the UDP header, whose checksum covers only the pseudo-header so far. A nonzero `segment`
+    means that the packet is a batch of datagrams of that size; the last may be shorter.
     """
 
     start: int = 0
@@ -32,19 +31,21 @@ class Unfinished(NamedTuple):
 FINISHED = Unfinished()
 
 
-def pack(left: Unfinished, link: int) -> bytes:
-    """The header before a packet with a link-layer header of so many bytes."""
-    start, segment = left
+def pack(offload: Unfinished, link_size: int) -> bytes:
+    """Return the header for a packet whose link-layer header has `link_size` bytes."""
+    start, segment = offload
     if not start:
         return bytes(SIZE)
     if not segment:
-        return _HEADER.pack(_NEEDS_CHECKSUM, 0, 0, 0, link + start, _CHECKSUM_AT)
-    return _HEADER.pack(_NEEDS_CHECKSUM, _UDP_L4, link + start + _UDP_HEADER, segment, link + start, _CHECKSUM_AT)
+        return _HEADER.pack(_NEEDS_CHECKSUM, 0, 0, 0, link_size + start, _CHECKSUM_OFFSET)
+    return _HEADER.pack(
+        _NEEDS_CHECKSUM, _UDP_L4, link_size + start + _UDP_HEADER, segment, link_size + start, _CHECKSUM_OFFSET
+    )
 
 
-def unpack(header: bytes, link: int) -> Unfinished:
-    """What the header says of a UDP packet; of others it is of no use: what they leave undone is not said."""
+def unpack(header: bytes, link_size: int) -> Unfinished:
+    """Parse the header of a UDP packet. The remaining work of other protocols is not reported."""
     flags, kind, _, segment, start, offset = _HEADER.unpack_from(header)
-    if not flags & _NEEDS_CHECKSUM or offset != _CHECKSUM_AT:
+    if not flags & _NEEDS_CHECKSUM or offset != _CHECKSUM_OFFSET:
         return FINISHED
-    return Unfinished(start - link, segment if kind == _UDP_L4 else 0)
+    return Unfinished(start - link_size, segment if kind == _UDP_L4 else 0)

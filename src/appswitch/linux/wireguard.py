@@ -1,6 +1,7 @@
-"""A WireGuard device with its address, route and firewall rules, by wg(8), ip(8) and nft(8). All calls block.
+"""Manages the WireGuard device of a secure cluster, with its address, route and firewall rules. All calls block.
 
-The device is the kernel's, or else a persistent TUN device that wireguard-go serves. Either outlives its caller.
+It runs wg(8), ip(8) and nft(8). The device is the kernel's, or else a persistent TUN device that wireguard-go serves.
+Either kind outlives this process.
 """
 
 from __future__ import annotations
@@ -28,8 +29,9 @@ _TIMEOUT = 10.0
 _FALLBACK_METRIC = "65000"
 _SIOCGIFFLAGS, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8921, 0x1 | 0x40
 _NETLINK_NETFILTER, _NFT_GETTABLE, _NFTA_TABLE_NAME, _NFPROTO_IPV4 = 12, 10 << 8 | 1, 1, 2
-#: Linux accepts a packet for a local address on any interface, and other routes could lead the range elsewhere.
-#: A connect that began without the route has a wrong source address: it must fail, not hang.
+#: These rules keep the tunnel's range in the tunnel: Linux accepts packets for a local address on any interface, and
+#: other routes could lead elsewhere. A connect that began without the route has a wrong source, and must fail, not
+#: hang.
 _RULES = """
 table ip {name}
 delete table ip {name}
@@ -58,11 +60,11 @@ table ip {name} {{
 
 
 class TunnelError(Exception):
-    """One sentence that says what failed."""
+    """The tunnel cannot be configured. The message says what failed in one sentence."""
 
 
-class Peer(NamedTuple):
-    """`address`: inside the tunnel. `endpoint`: outside it, if known."""
+class WireGuardPeer(NamedTuple):
+    """Another host. `address` is inside the tunnel, and `endpoint` is its outer address and port, if known."""
 
     key: bytes
     address: str
@@ -70,18 +72,18 @@ class Peer(NamedTuple):
 
 
 def check_tools() -> None:
-    """Raises TunnelError, which names the missing packages."""
-    if missing := [package for tool, package in _PACKAGES.items() if tool != USERSPACE and not _find(tool)]:
+    """Raise TunnelError, naming the packages to install, if a required tool is missing."""
+    if missing := [package for tool, package in _PACKAGES.items() if tool != USERSPACE and not _find_tool(tool)]:
         raise TunnelError(f"the tunnel needs programs that this host lacks: install {' and '.join(missing)}")
 
 
 def mtu_of(interface: str) -> int:
-    """Raises OSError."""
-    return _ask(interface, _SIOCGIFMTU, "i")
+    """Return the MTU of an interface. Raises OSError."""
+    return _interface_ioctl(interface, _SIOCGIFMTU, "i")
 
 
-class Device:
-    """`network`: the range of all tunnel addresses. Methods raise TunnelError."""
+class WireGuardDevice:
+    """The tunnel device. `network` is the range of all tunnel addresses. Methods raise TunnelError."""
 
     def __init__(self, name: str, network: str) -> None:
         self.name, self._network = name, ipaddress.IPv4Network(network)
@@ -99,18 +101,20 @@ class Device:
         return os.path.exists(self._socket)
 
     def is_intact(self, address: str, mtu: int) -> bool:
-        """Whether `start` has nothing to repair. It runs no program."""
+        """Return whether `start` would have nothing to repair. This starts no subprocess."""
         try:
             with socket.socket(type=socket.SOCK_DGRAM) as probe:
                 probe.connect((str(self._network[1]), 9))  # sends nothing
                 is_routed = probe.getsockname()[0] == address
-            is_up = _ask(self.name, _SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING  # not if wireguard-go died
+            is_up = (
+                _interface_ioctl(self.name, _SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING
+            )  # not if wireguard-go died
             return is_routed and is_up and mtu_of(self.name) == mtu and self._has_rules()
         except OSError:
             return False
 
     def start(self, address: str, mtu: int, secret: bytes, port: int) -> bool:
-        """Create or repair it. Returns whether WireGuard has begun anew, without its peers and sessions."""
+        """Create or repair the device. Return whether WireGuard started afresh, without its peers and sessions."""
         check_tools()
         for other in addresses.assigned():
             if other.interface != self.name and ipaddress.ip_address(other.address) in self._network:
@@ -123,7 +127,7 @@ class Device:
         is_new = self._create() or _run("wg", "show", self.name, "private-key").strip() == "(none)"
         _run("ip", "link", "set", self.name, "mtu", str(mtu))
         try:
-            self._configure(f"[Interface]\nPrivateKey={_text(secret)}\nListenPort={port}\n")
+            self._configure(f"[Interface]\nPrivateKey={_encode_key(secret)}\nListenPort={port}\n")
             _run("ip", "link", "set", self.name, "up")
             self._configure(f"[Interface]\nListenPort={port}\n")  # wireguard-go reports a taken port only when it is up
         except TunnelError as error:
@@ -136,6 +140,7 @@ class Device:
         return is_new
 
     def _create(self) -> bool:
+        """Create the device or restart wireguard-go, if necessary. Return whether it was."""
         if self.exists:
             with suppress(TunnelError):
                 _run("wg", "show", self.name, "listen-port")
@@ -144,22 +149,22 @@ class Device:
             with suppress(TunnelError):
                 _run("ip", "link", "add", self.name, "type", "wireguard")
                 return True
-            if not _find(USERSPACE):
+            if not _find_tool(USERSPACE):
                 raise TunnelError(f"this kernel has no WireGuard: install {USERSPACE}")
             _run("ip", "tuntap", "add", "dev", self.name, "mode", "tun")
         _run(USERSPACE, self.name)
         return True
 
     def handshakes(self) -> dict[bytes, int]:
-        """The Unix time of each peer's last handshake, or 0, by its key."""
+        """Return the Unix time of each peer's last handshake, or 0, by public key."""
         lines = _run("wg", "show", self.name, "latest-handshakes").splitlines()
         return {base64.b64decode(key): int(time) for key, time in map(str.split, lines)}
 
-    def add_peers(self, peers: Iterable[Peer]) -> None:
-        """Or change them."""
+    def add_peers(self, peers: Iterable[WireGuardPeer]) -> None:
+        """Add these peers, or update those that exist."""
         text = ""
         for key, address, endpoint in peers:
-            text += f"[Peer]\nPublicKey={_text(key)}\nAllowedIPs={address}/32\n"
+            text += f"[Peer]\nPublicKey={_encode_key(key)}\nAllowedIPs={address}/32\n"
             if endpoint is not None:
                 host, port = endpoint
                 text += f"Endpoint=[{host}]:{port}\n" if ":" in host else f"Endpoint={host}:{port}\n"
@@ -167,11 +172,11 @@ class Device:
             self._configure(text)
 
     def remove_peers(self, keys: Iterable[bytes]) -> None:
-        if words := [word for key in keys for word in ("peer", _text(key), "remove")]:
-            _run("wg", "set", self.name, *words)
+        if arguments := [word for key in keys for word in ("peer", _encode_key(key), "remove")]:
+            _run("wg", "set", self.name, *arguments)
 
     def remove(self) -> None:
-        """With its route and rules. wireguard-go ends when its device has gone."""
+        """Delete the device with its route and rules. wireguard-go exits when its device is gone."""
         has_rules = False
         with suppress(OSError):
             has_rules = self._has_rules()
@@ -179,7 +184,7 @@ class Device:
             return
         if self.exists:
             _run("ip", "link", "delete", self.name)
-        with suppress(TunnelError):  # somebody has removed it
+        with suppress(TunnelError):  # the route may already have been deleted
             _run("ip", "route", "delete", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
         if has_rules:
             _run("nft", "delete", "table", "ip", self.name)
@@ -196,33 +201,35 @@ class Device:
             return all(kind != frames.ERROR for kind, _, _ in frames.messages(netlink.recv(1 << 16)))
 
 
-def _ask(interface: str, request: int, result: str) -> int:
+def _interface_ioctl(interface: str, request: int, result_format: str) -> int:
+    """Make an interface ioctl, and unpack its result with the struct format `result_format`."""
     with socket.socket() as sock:
         answer = fcntl.ioctl(sock, request, struct.pack("16s24x", interface.encode()))
-    return int(struct.unpack_from(result, answer, 16)[0])
+    return int(struct.unpack_from(result_format, answer, 16)[0])
 
 
-def _text(key: bytes) -> str:
+def _encode_key(key: bytes) -> str:
     return base64.b64encode(key).decode()
 
 
-def _find(tool: str) -> str | None:
+def _find_tool(tool: str) -> str | None:
     return shutil.which(tool, path=f"{os.environ.get('PATH', '')}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 
 
 def _run(tool: str, *arguments: str, text: str = "") -> str:
+    """Run a tool with `text` as its input, and return its output. Raises TunnelError."""
     command = " ".join([tool, *arguments[:3]])
-    if (path := _find(tool)) is None:
+    if (path := _find_tool(tool)) is None:
         raise TunnelError(f"the tunnel needs {tool}: install {_PACKAGES[tool]}")
     environment = {key: value for key, value in os.environ.items() if key != "LOG_LEVEL" and key[:3] != "WG_"}
     try:
-        done = subprocess.run(
+        completed = subprocess.run(
             [path, *arguments], input=text, capture_output=True, text=True, timeout=_TIMEOUT, env=environment, cwd="/",
             start_new_session=True, check=False,
         )  # fmt: skip
     except (OSError, subprocess.TimeoutExpired) as error:
         raise TunnelError(f"cannot run `{command}` ({error})") from None
-    if done.returncode:
-        reason = (done.stderr.strip() or done.stdout.strip()).rpartition("\n")[2]
-        raise TunnelError(f"`{command}` has failed ({reason or f'exit code {done.returncode}'})")
-    return done.stdout
+    if completed.returncode:
+        reason = (completed.stderr.strip() or completed.stdout.strip()).rpartition("\n")[2]
+        raise TunnelError(f"`{command}` has failed ({reason or f'exit code {completed.returncode}'})")
+    return completed.stdout

@@ -167,7 +167,7 @@ class BoundPorts:
         assert diag is not None
         started_at = time.monotonic()
         try:
-            diag.hear()
+            diag.read_notifications()
             self._loop.cancel(
                 self._scan_timers.pop(program, 0)
             )  # a socket that closes from here on schedules a new scan
@@ -204,8 +204,8 @@ class BoundPorts:
             # Only these programs are watched for closed sockets, because a client's sockets come and go constantly.
             assert program.diag is not None
             self._watched.add(program)
-            program.diag.ended = partial(self._schedule_scan, program)
-            program.diag.watch_ends()
+            program.diag.on_destroyed = partial(self._schedule_scan, program)
+            program.diag.watch_destruction()
             self._loop.watch(program.diag.socket.fileno(), select.EPOLLIN, partial(self._schedule_scan, program))
         rows = self._table.services(program.id, UDP)
         stale = [row for row in rows if (row.bound, row.port) not in wanted]

@@ -20,7 +20,7 @@ from contextlib import suppress
 from functools import partial
 from itertools import islice
 
-from appswitch.linux.rules import Rule, Rules
+from appswitch.linux.rules import RoutingRule, Rules
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.address import ANY
 from appswitch.model.service import Service
@@ -193,13 +193,13 @@ class Loopback:
                 self._remove(program)
                 self._schedule_retry(program, rules, error)
 
-    def _plan(self, vip: bytes) -> dict[RelayProgram, frozenset[Rule]]:
+    def _plan(self, vip: bytes) -> dict[RelayProgram, frozenset[RoutingRule]]:
         """Compute each program's rules. Each sandbox is planned alone, with one stand-in (None) for all others."""
         group = self._endpoints.get(vip, {})
         sandboxes: defaultdict[int, dict[RelayProgram | None, frozenset[LocalEndpoint]]] = defaultdict(dict)
         for program, endpoints in group.items():
             sandboxes[program.sandbox][program] = endpoints
-        plan: dict[RelayProgram, frozenset[Rule]] = {}
+        plan: dict[RelayProgram, frozenset[RoutingRule]] = {}
         for sandbox_id, members in sandboxes.items():
             first = next(iter(members))
             assert first is not None
@@ -230,12 +230,12 @@ class Loopback:
             log.warning("UDP over loopback of %s does not reach others %s: %s", program.name, duration, error)
         self._failing.add(program)
 
-    def _install(self, plan: dict[RelayProgram, frozenset[Rule]]) -> list[tuple[RelayProgram, OSError]]:
+    def _install(self, plan: dict[RelayProgram, frozenset[RoutingRule]]) -> list[tuple[RelayProgram, OSError]]:
         """Install the rules that have changed. Return the programs for which that failed, each with its error."""
         failed = []
         for program, wanted in plan.items():
             rules = self._rules[program]
-            if wanted == rules.now:
+            if wanted == rules.current:
                 continue
             if len(wanted) >= loopback_rules.MAX_RULES and program not in self._capped:
                 self._capped.add(program)
@@ -328,7 +328,7 @@ class Loopback:
         if (
             port not in ALIAS_PORTS
             and rules is not None
-            and Rule(source, port, port) in rules.now
+            and RoutingRule(source, port, port) in rules.current
             and not is_taken(port)
         ):
             return port

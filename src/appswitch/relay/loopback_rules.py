@@ -12,7 +12,7 @@ from collections.abc import Collection, Hashable, Iterable, Mapping
 from itertools import islice
 from typing import Generic, NamedTuple, TypeVar
 
-from appswitch.linux.rules import Rule
+from appswitch.linux.rules import RoutingRule
 from appswitch.model.address import LOOPBACK4, is_any, is_v4
 from appswitch.relay import packets
 
@@ -82,7 +82,7 @@ def _receives_at(sock: Socket, destination: bytes) -> bool:
 
 def plan(
     vip: bytes, endpoints: Mapping[Owner, Collection[LocalEndpoint]], engine_addresses: Iterable[bytes] = ()
-) -> dict[Owner, frozenset[Rule]]:
+) -> dict[Owner, frozenset[RoutingRule]]:
     """Return the rules for each program of a virtual IP, given each one's endpoints.
 
     A program that is alone gets none. Beyond `MAX_RULES`, the lowest ports win.
@@ -91,14 +91,15 @@ def plan(
     if len(endpoints) < 2 or not all_endpoints:
         return dict.fromkeys(endpoints, frozenset())
     alias_rules = [
-        Rule(packets.packed(destination), ALIAS_PORTS.start, ALIAS_PORTS.stop - 1)
+        RoutingRule(packets.packed(destination), ALIAS_PORTS.start, ALIAS_PORTS.stop - 1)
         for destination in own_addresses(vip, engine_addresses)
     ]
     limit = MAX_RULES - len(alias_rules)
     # No program needs more candidates than its own endpoints plus the number of rules that it may have.
     needed = heapq.nsmallest(limit + max(map(len, endpoints.values())), all_endpoints, key=_low_ports_first)
     rules = [
-        (endpoint, Rule(packets.packed(endpoint.destination), endpoint.port, endpoint.port)) for endpoint in needed
+        (endpoint, RoutingRule(packets.packed(endpoint.destination), endpoint.port, endpoint.port))
+        for endpoint in needed
     ]
     return {
         owner: frozenset([*alias_rules, *islice((rule for endpoint, rule in rules if endpoint not in own), limit)])

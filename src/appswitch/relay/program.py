@@ -171,7 +171,7 @@ class RelayProgram:
 
         Without `diag` the answer is True; the program's kernel then sends an ICMP error if there is no socket.
         """
-        return self.diag is None or self.diag.takes(source, source_port, destination, port)
+        return self.diag is None or self.diag.has_receiver(source, source_port, destination, port)
 
     def row(
         self, port: int, bound: bytes, *, instance: int = 0, dual: bool = False, cookie: int = 0, since: float = 0.0

@@ -10,7 +10,7 @@ from collections.abc import Iterable
 
 from appswitch.cluster.token import range_of
 from appswitch.linux import routes
-from appswitch.linux.routes import Routed
+from appswitch.linux.routes import RoutedNetwork
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 #: In order of preference: shared address space (RFC 6598), which Tailscale also uses; the benchmarking range (RFC
@@ -18,19 +18,19 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 _CANDIDATES = tuple(map(ipaddress.IPv4Network, (DEFAULT_RANGE, "198.18.0.0/15", "172.24.0.0/14", "10.192.0.0/10")))
 
 
-def overlap(network: ipaddress.IPv4Network, host_networks: Iterable[Routed]) -> Routed | None:
+def overlap(network: ipaddress.IPv4Network, host_networks: Iterable[RoutedNetwork]) -> RoutedNetwork | None:
     """Return the host's most specific address or network that overlaps the range, or None."""
     overlapping = [route for route in host_networks if route.network.overlaps(network)]
     return max(overlapping, key=lambda route: route.network.prefixlen, default=None)
 
 
-def first_free(host_networks: Iterable[Routed]) -> ipaddress.IPv4Network:
+def first_free(host_networks: Iterable[RoutedNetwork]) -> ipaddress.IPv4Network:
     """Return the first candidate range that overlaps nothing on the host, or the default if all do."""
     host_networks = list(host_networks)
     return next((network for network in _CANDIDATES if overlap(network, host_networks) is None), _CANDIDATES[0])
 
 
-def host_networks() -> list[Routed]:
+def host_networks() -> list[RoutedNetwork]:
     """Return the host's addresses and networks, or an empty list if they cannot be read."""
     try:
         return routes.routed()
@@ -55,7 +55,7 @@ def mismatch_warning(network: ipaddress.IPv4Network, label: str) -> str:
 
 
 def startup_note(
-    network: ipaddress.IPv4Network, host_networks: Iterable[Routed], *, explicit: bool, cluster: bool
+    network: ipaddress.IPv4Network, host_networks: Iterable[RoutedNetwork], *, explicit: bool, cluster: bool
 ) -> str:
     """Return a note for the user about the range that a switch starts with, or "" if there is nothing to say.
 
@@ -76,6 +76,6 @@ def startup_note(
     return f"Names get addresses in {network}, because this host has {_format_route(conflict)} in {DEFAULT_RANGE}."
 
 
-def _format_route(route: Routed) -> str:
+def _format_route(route: RoutedNetwork) -> str:
     is_single_address = route.network.prefixlen == route.network.max_prefixlen
     return f"{route.network.network_address if is_single_address else route.network} ({route.interface})"

@@ -107,7 +107,7 @@ def remove_tunnel(membership_path: str) -> None:
         from appswitch.linux import wireguard  # imported late, because most switches never need it
 
         try:
-            wireguard.Device(device_name(membership_path), tunnel.NETWORK).remove()
+            wireguard.WireGuardDevice(device_name(membership_path), tunnel.NETWORK).remove()
         except wireguard.TunnelError as error:
             log.error("cannot remove the tunnel: %s", error)
 

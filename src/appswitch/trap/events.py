@@ -136,7 +136,7 @@ class Events(Timers):
     def _reset_watchdog(self) -> None:
         """Reset the watchdog's timer if there was work since the last reset, and otherwise stop it."""
         self._watchdog_running = not self._idle
-        timerfd.wind(self.alarm, WATCHDOG_TIMEOUT if self._watchdog_running else 0)
+        timerfd.set_timeout(self.alarm, WATCHDOG_TIMEOUT if self._watchdog_running else 0)
         if self._watchdog_running:
             self._idle = True
             self.call_later(_WATCHDOG_RESET_INTERVAL, self._reset_watchdog)

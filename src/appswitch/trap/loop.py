@@ -272,13 +272,13 @@ class WorkerLoop:
         """Make threads repeat their trapped calls. A thread that was answered and has moved on is skipped."""
         remaining = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
         deadline = time.monotonic() + _RESTART_TIMEOUT
-        while (remaining := [tid for tid in remaining if not ptrace.let_go(tid)]) and time.monotonic() < deadline:
+        while (remaining := [tid for tid in remaining if not ptrace.release(tid)]) and time.monotonic() < deadline:
             time.sleep(0.001)
         self._detach_threads(remaining)
 
     def _detach_threads(self, remaining: list[int]) -> None:
         """Keep trying to detach from threads that are blocked in the kernel, on memory that their program controls."""
-        remaining = [tid for tid in remaining if not ptrace.let_go(tid)]
+        remaining = [tid for tid in remaining if not ptrace.release(tid)]
         if remaining:
             self._events.call_later(_DETACH_RETRY_INTERVAL, lambda: self._detach_threads(remaining))
 

@@ -13,7 +13,7 @@ from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import (
     SO_BINDTODEVICE,
     SO_BINDTOIFINDEX,
-    SO_OF_ALL,
+    SO_GENERIC,
     SO_OOBINLINE,
     SO_PRIORITY,
     SO_RCVBUF,
@@ -26,7 +26,7 @@ from appswitch.table.ends import Options
 from appswitch.trap.waiting_calls import WaitingCall
 
 #: Trapped options that a Unix socket supports itself, so that they need only be copied.
-SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_OF_ALL)}
+SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_GENERIC)}
 #: getsockopt() returns twice the value that was set (socket(7)).
 _DOUBLED = {(SOL_SOCKET, SO_SNDBUF), (SOL_SOCKET, SO_RCVBUF)}
 #: These name a device in the program's namespace, but the replacement may belong to the host's.

@@ -5,7 +5,7 @@ import signal
 
 import pytest
 
-from appswitch.linux.program_processes import Process
+from appswitch.linux.program_processes import ProcessInfo
 from appswitch.switch.supervisor.stop_order import next_targets
 from support.program import wait_until
 from support.switch import Switch
@@ -50,7 +50,7 @@ def test_a_server_gets_one_signal_and_its_workers_none_while_it_runs(switch: Swi
 
 def test_daemons_wait_their_turn_and_cleanup_commands_are_spared() -> None:
     first, daemon, cleanup = tree = [
-        Process(pid, 0, parent, pid, 1, False, False) for pid, parent in ((10, 1), (11, 1), (12, 10))
+        ProcessInfo(pid, 0, parent, pid, 1, False, False) for pid, parent in ((10, 1), (11, 1), (12, 10))
     ]
     original = [first.key, daemon.key]
     assert next_targets(tree, 10, original, [], overdue=False) == [first]

@@ -11,13 +11,13 @@ from typing import Any
 import pytest
 
 from appswitch.linux import namespace
-from appswitch.linux.rules import Rule, Rules
+from appswitch.linux.rules import RoutingRule, Rules
 from system.linux import children
 from system.linux.children import AS_ROOT, NOBODY
 
 USERS = [pytest.param(True, id="user")] + [pytest.param(False, id="root")] * AS_ROOT
 V4, V6 = socket.inet_aton("10.1.2.3"), socket.inet_pton(socket.AF_INET6, "2001:db8::1")
-ONE, TWO, SIX = Rule(V4, 5000, 5000), Rule(V4, 61000, 65534), Rule(V6, 5000, 5000)
+ONE, TWO, SIX = RoutingRule(V4, 5000, 5000), RoutingRule(V4, 61000, 65534), RoutingRule(V6, 5000, 5000)
 BEFORE = ["0: from all lookup local"]
 
 
@@ -37,7 +37,7 @@ def route_socket() -> socket.socket:
 def set_in_turn() -> list[Any]:
     rules = Rules(route_socket(), used=False)
     steps = [shown()]
-    for wanted in ({ONE, SIX}, {ONE, TWO}, set(), {Rule(V4, 1000 + n, 1000 + n) for n in range(100)}):
+    for wanted in ({ONE, SIX}, {ONE, TWO}, set(), {RoutingRule(V4, 1000 + n, 1000 + n) for n in range(100)}):
         rules.set(frozenset(wanted))
         steps.append(shown())
     Rules(route_socket(), used=True)
@@ -61,7 +61,7 @@ def test_what_is_set_is_there(user: bool) -> None:
 
 @pytest.mark.parametrize("user", USERS)
 def test_what_failed_halfway_is_cleared_and_can_be_set_again(user: bool) -> None:
-    many = frozenset(Rule(V4, 1000 + n, 1000 + n) for n in range(100))
+    many = frozenset(RoutingRule(V4, 1000 + n, 1000 + n) for n in range(100))
 
     def work() -> list[Any]:
         namespace.enter(user=user)

@@ -31,7 +31,7 @@ def begin(netlink: socket.socket) -> None:
     request = sock_diag._INET_REQUEST.pack(
         socket.AF_INET, socket.IPPROTO_TCP, 0, 0, sock_diag.LISTEN, bytes(40) + b"\xff" * 8
     )
-    netlink.send(netlink_frames.pack(sock_diag._BY_FAMILY, netlink_frames.DUMP, request, 1))
+    netlink.send(netlink_frames.pack(sock_diag._SOCK_DIAG_BY_FAMILY, netlink_frames.DUMP, request, 1))
 
 
 def test_all_are_told(listeners: set[int]) -> None:

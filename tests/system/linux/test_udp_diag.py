@@ -15,11 +15,11 @@ LOOPBACK = b"\x7f\0\0\1"
 def test_the_end_of_a_socket_is_heard_by_whatever_question_comes_next(question: str) -> None:
     with sock_diag.open_socket() as netlink:
         diag, ended = UdpDiag(netlink), []
-        diag.ended = lambda: ended.append(True)
-        diag.watch_ends()
+        diag.on_destroyed = lambda: ended.append(True)
+        diag.watch_destruction()
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
             sock.bind(("127.0.0.1", 0))
             port = sock.getsockname()[1]
-            assert diag.takes(LOOPBACK, 9, LOOPBACK, port)
-        ask = {"takes": lambda: diag.takes(LOOPBACK, 9, LOOPBACK, port), "bound": diag.bound}[question]
+            assert diag.has_receiver(LOOPBACK, 9, LOOPBACK, port)
+        ask = {"takes": lambda: diag.has_receiver(LOOPBACK, 9, LOOPBACK, port), "bound": diag.bound}[question]
         wait_until(lambda: ask() is not None and ended, lambda: "word of its end")

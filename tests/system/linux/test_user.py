@@ -7,10 +7,10 @@ import pwd
 import pytest
 
 from appswitch.linux import user
-from appswitch.linux.user import User
+from appswitch.linux.user import UserAccount
 
 #: Users and groups that every Debian has (base-passwd).
-DAEMON = User(1, 1, [1], "daemon", "/usr/sbin", "/usr/sbin/nologin")
+DAEMON = UserAccount(1, 1, [1], "daemon", "/usr/sbin", "/usr/sbin/nologin")
 
 
 @pytest.mark.parametrize(
@@ -20,12 +20,12 @@ DAEMON = User(1, 1, [1], "daemon", "/usr/sbin", "/usr/sbin/nologin")
         ("1", DAEMON),
         ("daemon:tty", DAEMON._replace(gid=5, groups=[5])),
         ("1:5", DAEMON._replace(gid=5, groups=[5])),
-        ("64321:tty", User(64321, 5, [])),
-        ("64321:64322", User(64321, 64322, [])),
-        ("4294967294:0", User(4294967294, 0, [])),
+        ("64321:tty", UserAccount(64321, 5, [])),
+        ("64321:64322", UserAccount(64321, 64322, [])),
+        ("4294967294:0", UserAccount(4294967294, 0, [])),
     ],
 )
-def test_users_are_named_or_numbered(text: str, found: User) -> None:
+def test_users_are_named_or_numbered(text: str, found: UserAccount) -> None:
     assert user.find(text) == found
 
 
@@ -76,4 +76,4 @@ def test_the_environment_is_the_users() -> None:
         b"USER": b"daemon",
         b"LOGNAME": b"daemon",
     }
-    assert user.environment(User(64321, 5, []), before) == {b"LANG": b"C", b"HOME": b"/"}
+    assert user.environment(UserAccount(64321, 5, []), before) == {b"LANG": b"C", b"HOME": b"/"}

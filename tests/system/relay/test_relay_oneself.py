@@ -6,7 +6,7 @@ from itertools import product
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.linux.rules import Rule
+from appswitch.linux.rules import RoutingRule
 from appswitch.model.address import ANY, ANY4, LOOPBACK4, LOOPBACK6, pack
 from appswitch.relay import packets
 from appswitch.relay.loopback_rules import (
@@ -66,7 +66,7 @@ def test_too_many_are_cut_off_at_the_same_place() -> None:
     many = bound_endpoints(V4, [Socket(ANY4, port, False) for port in range(1000, 2000)])
     rules = plan(V4, {1: many, 2: frozenset[LocalEndpoint]()})[2]
     assert len(rules) == MAX_RULES
-    assert Rule(packets.packed(V4), 1000, 1000) in rules
+    assert RoutingRule(packets.packed(V4), 1000, 1000) in rules
     assert max(rule.first for rule in rules) == ALIAS_PORTS.start
     assert not any(1100 < rule.first < 2000 for rule in rules)
 

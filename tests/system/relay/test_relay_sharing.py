@@ -97,13 +97,13 @@ class Kernel:
         monkeypatch.setattr(rules.Rules, "set", lambda one, wanted: self._set(one, wanted))
         monkeypatch.setattr(rules.Rules, "clear", lambda one: self._clear(one))
 
-    def _set(self, one: rules.Rules, wanted: frozenset[rules.Rule]) -> None:
-        one.now = wanted
+    def _set(self, one: rules.Rules, wanted: frozenset[rules.RoutingRule]) -> None:
+        one.current = wanted
         if self.error:
             raise OSError(self.error, "not now")
 
     def _clear(self, one: rules.Rules) -> None:
-        one.now = frozenset()
+        one.current = frozenset()
         self.cleared.append(one)
 
 
@@ -249,7 +249,7 @@ def test_rules_that_do_not_end_are_left(sockets: ExitStack, monkeypatch: pytest.
         asked.append(messages)
         return [0] * len(messages)
 
-    monkeypatch.setattr(rules.Rules, "_ask", ask)
+    monkeypatch.setattr(rules.Rules, "_request", ask)
     rules.Rules(cast(Any, program(sockets, "")).route, used=True)
     assert 100 < len(asked) < 10_000
 

@@ -42,7 +42,9 @@ def wait_for_rest(switch: Switch) -> None:
     """Until each worker has begun, and waits for calls."""
     idle = {NUMBERS["epoll_wait"], NUMBERS["epoll_pwait"]}
     workers = [pid for role, pid in asked_directly(switch).items() if role.startswith("worker")]
-    wait_until(lambda: all(at and at.call in idle for at in map(procfs.standstill, workers)), lambda: "idle workers")
+    wait_until(
+        lambda: all(at and at.call in idle for at in map(procfs.blocked_syscall, workers)), lambda: "idle workers"
+    )
 
 
 def test_clients_are_accepted_again_after_a_lack_of_descriptors(switch: Switch) -> None:
@@ -95,6 +97,6 @@ def test_a_late_worker_lives_on_when_it_moves_or_is_idle(new_switch: NewSwitch) 
         for _ in range(4):
             wait_until(heard, lambda: "the alarm to be heard")
             assert asked_directly(switch).get("worker-0") == worker
-            timerfd.wind(alarm, 0.001)
+            timerfd.set_timeout(alarm, 0.001)
     finally:
         os.close(alarm)

@@ -5,14 +5,14 @@ from ipaddress import IPv4Network
 import pytest
 
 from appswitch.cluster.token import new_label, range_of
-from appswitch.linux.routes import Routed
+from appswitch.linux.routes import RoutedNetwork
 from appswitch.switch import address_range
 
 USUAL, OTHER = IPv4Network("100.64.0.0/10"), IPv4Network("198.18.0.0/15")
 
 
-def has(*networks: str) -> list[Routed]:
-    return [Routed(IPv4Network(network), "eth0") for network in networks]
+def has(*networks: str) -> list[RoutedNetwork]:
+    return [RoutedNetwork(IPv4Network(network), "eth0") for network in networks]
 
 
 @pytest.mark.parametrize(

@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 
 from appswitch.container import bolt, bridges, command_line, compose, engine_networks, engines, selinux, spec
-from appswitch.container import options as wishes
 from appswitch.container.docker_networks import DockerNetwork
 from appswitch.container.facts import Facts
+from appswitch.container.options import decide
 from appswitch.model.containers.container import Attachment
 from appswitch.model.identity import Refusal, check_tags
 
@@ -47,7 +47,7 @@ def docker_facts(folder: Path, image: str, labels: dict[str, str]) -> Facts:
 def test_an_image_cannot_hide_a_label_by_json_that_go_reads_otherwise(tmp_path: Path, image: str, value: str) -> None:
     write(tmp_path, {"image/vfs/imagedb/content/sha256/1": image.replace("KEY", GROUP)})
     with pytest.raises(Refusal, match="image"):
-        wishes.decide(docker_facts(tmp_path, "sha256:1", {GROUP: value}))
+        decide(docker_facts(tmp_path, "sha256:1", {GROUP: value}))
 
 
 @pytest.mark.parametrize("other", ["pulled", "not pulled", "embedded"])

@@ -12,7 +12,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.container import options as wishes
+from appswitch.container.facts import Facts
+from appswitch.container.options import decide
 from appswitch.header.keys import KeyRing
 from appswitch.model import health
 from appswitch.model.accept_queue import AcceptQueue
@@ -149,9 +150,9 @@ def test_answers() -> None:
 
 def test_a_container_has_no_command_and_knows_its_stop_signal() -> None:
     with pytest.raises(Refusal, match="container's limits"):
-        wishes.decide(wishes.Facts("web", {"appswitch.health": "CMD:true"}))
-    wished = wishes.decide(wishes.Facts("web", stop_signal="SIGQUIT"))
-    assert [sent for sent in ("1", "3", "15", "TERM", "hup", "") if wished.is_stop_signal(sent)] == [
+        decide(Facts("web", {"appswitch.health": "CMD:true"}))
+    options = decide(Facts("web", stop_signal="SIGQUIT"))
+    assert [sent for sent in ("1", "3", "15", "TERM", "hup", "") if options.is_stop_signal(sent)] == [
         "3",
         "15",
         "TERM",

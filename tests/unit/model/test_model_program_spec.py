@@ -5,7 +5,8 @@ import json
 import pytest
 
 from appswitch.cli import options, run
-from appswitch.container import options as wishes
+from appswitch.container.facts import Facts
+from appswitch.container.options import decide
 from appswitch.model import run_arguments
 from appswitch.model.identity import Refusal
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
@@ -26,7 +27,7 @@ def from_flags(given):
 
 
 def from_labels(given):
-    return wishes.decide(wishes.Facts("unnamed", {f"appswitch.{key}": value for key, value in given.items()}))
+    return decide(Facts("unnamed", {f"appswitch.{key}": value for key, value in given.items()}))
 
 
 def test_flags_and_labels_make_the_request_that_released_switches_read():

@@ -1,6 +1,6 @@
-"""An assembler for eBPF (Documentation/bpf/standardization/instruction-set.rst): what the programs here need of it.
+"""A minimal eBPF assembler (Documentation/bpf/standardization/instruction-set.rst), used by UDP offload.
 
-Pure but for `lookup`, whose instruction names a map by the descriptor that this process has for it.
+The output is valid only in this process, because `map` refers to a map by its descriptor.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ import struct
 from typing import NamedTuple
 
 _LDDW, _PSEUDO_MAP_FD = 0x18, 1
-_LOAD, _STORE, _STORE_NUMBER, _ATOMIC = 0x61, 0x63, 0x62, 0xC3
+_LOAD, _STORE, _STORE_IMMEDIATE, _ATOMIC = 0x61, 0x63, 0x62, 0xC3
 _ALU, _JUMP, _REGISTER = 0x07, 0x05, 0x08
 _CALL, _EXIT = 0x85, 0x95
 _ALU_OPS = {"add": 0x00, "mov": 0xB0}
@@ -18,17 +18,17 @@ _SIZES = {1: 0x10, 2: 0x08, 4: 0x00, 8: 0x18}
 
 
 class Register(NamedTuple):
-    """One of the eleven, each of 64 bits."""
+    """One of the eleven 64-bit registers."""
 
     number: int
 
 
-#: What calls return; their arguments, which they clobber; what they leave alone; the frame's end.
+#: R0 holds results. Calls take arguments in R1 to R5 and clobber them, but preserve R6 to R9. R10 is the frame pointer.
 R0, R1, R2, R3, R4, R5, R6, R7, R8, R9, R10 = map(Register, range(11))
 
 
 class Assembler:
-    """Instructions in order; a jump's target is a label placed later. Sizes are in bytes."""
+    """Collects instructions in order. A jump's target is a label that is placed later. Sizes are in bytes."""
 
     def __init__(self) -> None:
         self._code: list[tuple[int, int, int | str, int]] = []
@@ -37,69 +37,72 @@ class Assembler:
     def label(self, name: str) -> None:
         self._labels[name] = len(self._code)
 
-    def alu(self, what: str, to: Register, by: Register | int) -> None:
-        """`to` = `to` + `by` (add), or `by` (mov)."""
-        self._either(_ALU | _ALU_OPS[what], to, by, 0)
+    def alu(self, operation: str, destination: Register, operand: Register | int) -> None:
+        """Emit `destination += operand` for "add", or `destination = operand` for "mov"."""
+        self._emit_with_operand(_ALU | _ALU_OPS[operation], destination, operand, 0)
 
-    def mov(self, to: Register, value: Register | int) -> None:
-        self.alu("mov", to, value)
+    def mov(self, destination: Register, value: Register | int) -> None:
+        self.alu("mov", destination, value)
 
-    def jump(self, target: str, what: str = "always", this: Register = R0, other: Register | int = 0) -> None:
-        """Go on at a label if `this` is == or != `other`, or has (&) any bit of it."""
-        self._either(_JUMP | _JUMPS[what], this, other, target)
+    def jump(self, target: str, condition: str = "always", left: Register = R0, right: Register | int = 0) -> None:
+        """Jump to a label if `left` and `right` meet the condition: "==", "!=", "&" (any common bit) or "always"."""
+        self._emit_with_operand(_JUMP | _JUMPS[condition], left, right, target)
 
-    def load(self, to: Register, base: Register, at: int, size: int) -> None:
-        self._put(_LOAD | _SIZES[size], to.number | base.number << 4, at)
+    def load(self, destination: Register, base: Register, offset: int, size: int) -> None:
+        self._emit(_LOAD | _SIZES[size], destination.number | base.number << 4, offset)
 
-    def store(self, base: Register, at: int, value: Register | int, size: int) -> None:
+    def store(self, base: Register, offset: int, value: Register | int, size: int) -> None:
         if isinstance(value, Register):
-            self._put(_STORE | _SIZES[size], base.number | value.number << 4, at)
+            self._emit(_STORE | _SIZES[size], base.number | value.number << 4, offset)
         else:
-            self._put(_STORE_NUMBER | _SIZES[size], base.number, at, value)
+            self._emit(_STORE_IMMEDIATE | _SIZES[size], base.number, offset, value)
 
-    def store_bytes(self, base: Register, at: int, data: bytes) -> None:
-        """Put constants on the stack, in words as far as they go: `at` is a multiple of four."""
+    def store_bytes(self, base: Register, offset: int, data: bytes) -> None:
+        """Store constant bytes, four at a time where possible. `offset` must be a multiple of four."""
         while data:
             size = next(size for size in (4, 2, 1) if size <= len(data))
             order = {1: "=b", 2: "=h", 4: "=i"}[size]
-            self.store(base, at, struct.unpack(order, data[:size])[0], size)
-            data, at = data[size:], at + size
+            self.store(base, offset, struct.unpack(order, data[:size])[0], size)
+            data, offset = data[size:], offset + size
 
-    def increment(self, base: Register, at: int, by: Register) -> None:
-        """Add to 64 bits of memory, atomically."""
-        self._put(_ATOMIC | _SIZES[8], base.number | by.number << 4, at)
+    def increment(self, base: Register, offset: int, operand: Register) -> None:
+        """Add atomically to a 64-bit value in memory."""
+        self._emit(_ATOMIC | _SIZES[8], base.number | operand.number << 4, offset)
 
-    def address(self, to: Register, at: int) -> None:
-        """Where something on the stack is: `at` is negative."""
-        self.mov(to, R10)
-        self.alu("add", to, at)
+    def address(self, destination: Register, offset: int) -> None:
+        """Load the address of a stack slot. `offset` is negative."""
+        self.mov(destination, R10)
+        self.alu("add", destination, offset)
 
-    def map(self, to: Register, fd: int) -> None:
-        """A map of this process's, for calls that take one."""
-        self._put(_LDDW, to.number | _PSEUDO_MAP_FD << 4, 0, fd)
-        self._put(0, 0, 0)
+    def map(self, destination: Register, fd: int) -> None:
+        """Load a reference to the map with this descriptor, as an argument for a helper."""
+        self._emit(_LDDW, destination.number | _PSEUDO_MAP_FD << 4, 0, fd)
+        self._emit(0, 0, 0)
 
     def call(self, helper: int) -> None:
-        """One of the kernel's functions (bpf-helpers(7)): arguments in R1 to R5, which are lost; result in R0."""
-        self._put(_CALL, 0, 0, helper)
+        """Call a kernel helper (bpf-helpers(7)). It takes its arguments in R1 to R5, clobbers them, and returns in
+        R0.
+        """
+        self._emit(_CALL, 0, 0, helper)
 
     def exit(self) -> None:
-        """Return R0."""
-        self._put(_EXIT, 0, 0)
+        """End the program with the result in R0."""
+        self._emit(_EXIT, 0, 0)
 
     def assemble(self) -> bytes:
-        """The program as an array of struct bpf_insn."""
+        """Return the program as an array of struct bpf_insn."""
         out = []
-        for here, (code, registers, offset, number) in enumerate(self._code):
-            at = self._labels[offset] - here - 1 if isinstance(offset, str) else offset
-            out.append(struct.pack("=BBhi", code, registers, at, number))
+        for position, (code, registers, offset, immediate) in enumerate(self._code):
+            resolved_offset = self._labels[offset] - position - 1 if isinstance(offset, str) else offset
+            out.append(struct.pack("=BBhi", code, registers, resolved_offset, immediate))
         return b"".join(out)
 
-    def _either(self, code: int, one: Register, other: Register | int, offset: int | str) -> None:
-        if isinstance(other, Register):
-            self._put(code | _REGISTER, one.number | other.number << 4, offset)
+    def _emit_with_operand(self, code: int, destination: Register, operand: Register | int, offset: int | str) -> None:
+        """Emit an instruction whose second operand is either a register or an immediate value."""
+        if isinstance(operand, Register):
+            self._emit(code | _REGISTER, destination.number | operand.number << 4, offset)
         else:
-            self._put(code, one.number, offset, other)
+            self._emit(code, destination.number, offset, operand)
 
-    def _put(self, code: int, registers: int, offset: int | str, number: int = 0) -> None:
-        self._code.append((code, registers, offset, number))
+    def _emit(self, code: int, registers: int, offset: int | str, immediate: int = 0) -> None:
+        self._code.append((code, registers, offset, immediate))

@@ -1,36 +1,39 @@
-"""A small assembler for classic BPF as seccomp(2) takes it: labels, forward jumps, 64-bit-safe argument loads."""
+"""A small assembler for seccomp(2) filters, which are classic BPF. It supports labels and forward jumps."""
 
 from __future__ import annotations
 
 import struct
 import sys
 
-# bpf_common.h
+# Opcodes (linux/bpf_common.h).
 _LD_ABS, _JEQ, _JGE, _JSET, _AND, _RET = 0x20, 0x15, 0x35, 0x45, 0x54, 0x06
 
-# seccomp.h: what a filter answers
+# The verdicts that a filter can return (linux/seccomp.h).
 ALLOW = 0x7FFF0000
 NOTIFY = 0x7FC00000
 ERRNO = 0x00050000
 TRACE = 0x7FF00000
 TRAP = 0x00030000
 
-# struct seccomp_data
+# Offsets in struct seccomp_data.
 _NR, _ARCH, _ARGS = 0, 4, 16
 _LOW = 0 if sys.byteorder == "little" else 4
 
 
 class FilterAssembler:
-    """Instructions in order; a jump target is a label placed later. At most 255 instructions between them."""
+    """Collects instructions in order.
+
+    The jump targets `yes` and `no` are later labels or counts of instructions to skip, and can be at most 255 away.
+    """
 
     def __init__(self) -> None:
         self._code: list[tuple[int, str | int, str | int, int]] = []
         self._labels: dict[str, int] = {}
-        self._fresh = 0
+        self._label_count = 0
 
     def new_label(self) -> str:
-        self._fresh += 1
-        return f".{self._fresh}"
+        self._label_count += 1
+        return f".{self._label_count}"
 
     def label(self, name: str) -> None:
         self._labels[name] = len(self._code)
@@ -42,7 +45,7 @@ class FilterAssembler:
         self._code.append((_LD_ABS, 0, 0, _ARCH))
 
     def load_arg(self, index: int) -> None:
-        """The lower 32 bits of an argument: all that the kernel reads of an int."""
+        """Load the lower 32 bits of a system call's argument, which is all that the kernel reads of an int."""
         self._code.append((_LD_ABS, 0, 0, _ARGS + 8 * index + _LOW))
 
     def mask(self, value: int) -> None:
@@ -64,15 +67,16 @@ class FilterAssembler:
         self._code.append((_RET, 0, 0, action))
 
     def fail(self, errno: int) -> None:
+        """Make the system call fail with this errno."""
         self.ret(ERRNO | errno)
 
     def assemble(self) -> bytes:
-        """The program as an array of struct sock_filter."""
+        """Return the program as an array of struct sock_filter."""
         out = []
-        for here, (code, yes, no, value) in enumerate(self._code):
+        for position, (code, yes, no, value) in enumerate(self._code):
             offsets = []
             for target in (yes, no):
-                offset = self._labels[target] - here - 1 if isinstance(target, str) else target
+                offset = self._labels[target] - position - 1 if isinstance(target, str) else target
                 if not 0 <= offset <= 255:
                     raise ValueError(f"jump of {offset} instructions to {target!r} is out of reach")
                 offsets.append(offset)

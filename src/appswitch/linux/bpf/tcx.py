@@ -71,7 +71,7 @@ def load_and_attach(name: str, code: bytes, ifindex: int, direction: int) -> Non
 
 
 def check_support() -> None:
-    """Raises OSError if the kernel lacks tcx, or this process may not use it."""
+    """Raise OSError if the kernel lacks tcx, or this process may not use it."""
     asm = Assembler()
     asm.mov(R0, 0)
     asm.exit()

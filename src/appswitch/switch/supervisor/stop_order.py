@@ -8,18 +8,18 @@ from __future__ import annotations
 
 from collections.abc import Collection
 
-from appswitch.linux.program_processes import Process
+from appswitch.linux.program_processes import ProcessInfo
 
 
 def next_targets(
-    tree: list[Process], first: int, original: Collection[str], signalled: Collection[str], *, overdue: bool
-) -> list[Process]:
+    tree: list[ProcessInfo], first: int, original: Collection[str], signalled: Collection[str], *, overdue: bool
+) -> list[ProcessInfo]:
     """`first`: the pid that `run` had. `original`: the keys of the processes that ran when the stop began; later ones
     may be part of the shutdown. `overdue`: the grace period is over.
     """
     by_pid = {process.pid: process for process in tree}
 
-    def is_due(process: Process) -> bool:
+    def is_due(process: ProcessInfo) -> bool:
         parent = by_pid.get(process.parent)
         if process.pid == first:
             return True

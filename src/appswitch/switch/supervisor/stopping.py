@@ -12,7 +12,7 @@ from contextlib import closing, suppress
 from functools import cache
 
 from appswitch.linux import namespace, program_processes, sock_diag
-from appswitch.linux.program_processes import Process
+from appswitch.linux.program_processes import ProcessInfo
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DRAIN, STOPPING, Mark
 from appswitch.switch.queries.connections import connections
@@ -93,7 +93,7 @@ def _busy(view: View, table: Table) -> set[int]:
     return waited_for | {end["program"] for end in connections(view) if end["side"] == "server"}
 
 
-def _signal(entry: ProgramEntry, mark: Mark, processes: list[Process], now: float) -> Mark:
+def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: float) -> Mark:
     """Send SIGTERM to the program's processes whose turn it is. Returns `mark` itself if there is nothing to save."""
     tree = []
     with suppress(OSError):

@@ -44,7 +44,7 @@ class Watchdog:
     ) -> None:
         self._loop, self._children, self._pending, self._held_up = loop, children, pending, held_up
         self._alarms: dict[Child, int] = {}
-        self._blocked: dict[Child, procfs.Standstill] = {}
+        self._blocked: dict[Child, procfs.BlockedSyscall] = {}
 
     def watch(self, child: Child, alarm: int) -> None:
         """From now on; the descriptor is ours."""
@@ -60,28 +60,28 @@ class Watchdog:
             self._loop.close_later([alarm])
 
     def _late(self, child: Child, alarm: int, _: int) -> None:
-        if not timerfd.ran_out(alarm) or not child.alive:
+        if not timerfd.has_expired(alarm) or not child.alive:
             return
         if child.killed:
             log.error("%s cannot be killed while it is blocked: starting a replacement", child.role)
             self.forget(child)
             self._children.replace(child)
             return
-        found = procfs.standstill(child.pid)
+        found = procfs.blocked_syscall(child.pid)
         if found is not None and found.call in _IDLE:
             return
         if found is None or found != self._blocked.get(child):
             if found is not None:
                 self._blocked[child] = found
-            timerfd.wind(alarm, _LOOK_AGAIN)
+            timerfd.set_timeout(alarm, _LOOK_AGAIN)
             return
-        timerfd.wind(alarm, _GOING)
+        timerfd.set_timeout(alarm, _GOING)
         log.info("%s is blocked in system call %d, with %s", child.role, found.call, found.arguments)
         program, how = self._whose(child, found)
         child.kill()
         self._held_up(child, program, how)
 
-    def _whose(self, child: Child, found: procfs.Standstill) -> tuple[int, str]:
+    def _whose(self, child: Child, found: procfs.BlockedSyscall) -> tuple[int, str]:
         """(the program that makes it wait or 0, by what)."""
         try:
             if found.call in _OF_MEMORY:

@@ -49,7 +49,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if is_of_host(sock):
             raise Failure(errno.EINVAL)  # it would occupy a port of the host
         minimum = sockaddr.IN_SIZE if family == AF_INET else sockaddr.IN6_MINIMUM
-        if not minimum <= length <= sockaddr.LARGEST:
+        if not minimum <= length <= sockaddr.MAX_SIZE:
             program.proceed(call)
             return
         raw = program.read(call, call.a1, length)
@@ -80,7 +80,7 @@ def _refuse(program: TrappedProgram, call: Call, family: int) -> None:
     """Fail a bind() on a bound socket with EINVAL, or with an error that the kernel would report first."""
     length = as_int(call.a2)
     minimum = sockaddr.IN_SIZE if family == AF_INET else sockaddr.IN6_MINIMUM
-    if 0 < length <= sockaddr.LARGEST:
+    if 0 < length <= sockaddr.MAX_SIZE:
         raw = program.read(call, call.a1, length)
         # The kernel reads AF_UNSPEC with a zero address as 0.0.0.0 (af_inet.c).
         unspecified = family == AF_INET and raw[:2] + raw[4:8] == bytes(6)
@@ -94,7 +94,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     length = as_int(call.a2)
     if is_of_host(sock):
         raise Failure(errno.EINVAL)  # it would occupy a port of the host
-    if not 2 <= length <= sockaddr.LARGEST:
+    if not 2 <= length <= sockaddr.MAX_SIZE:
         program.proceed(call)
         return
     raw = program.read(call, call.a1, length)

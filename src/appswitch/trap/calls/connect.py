@@ -115,7 +115,7 @@ def _read_address(program: TrappedProgram, call: Call, length: int) -> bytes | N
     """Return the raw address, or None if its memory is unreadable. That is an error only for a socket that we
     handle.
     """
-    if not 0 < length <= sockaddr.LARGEST:
+    if not 0 < length <= sockaddr.MAX_SIZE:
         return b""
     try:
         return program.read(call, call.a1, length)

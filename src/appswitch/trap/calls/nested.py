@@ -98,13 +98,13 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
 
 def read_address(program: TrappedProgram, call: Call) -> bytes:
     length = as_int(call.a2)
-    if not 0 <= length <= sockaddr.LARGEST:
+    if not 0 <= length <= sockaddr.MAX_SIZE:
         raise Failure(errno.EINVAL)
     return program.read(call, call.a1, length)
 
 
 def _name(call: str, fd: int) -> bytes:
-    raw, size = ctypes.create_string_buffer(sockaddr.LARGEST), c_int_buffer(sockaddr.LARGEST)
+    raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), c_int_buffer(sockaddr.MAX_SIZE)
     call_libc(call, fd, raw, size)
     return raw.raw[: value_of(size)]
 

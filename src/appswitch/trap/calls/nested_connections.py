@@ -116,7 +116,7 @@ def _accept(
 
 def _accept_now(listener: int) -> tuple[int, bytes]:
     """Accept a connection, and return its descriptor and its peer's address."""
-    raw, size = ctypes.create_string_buffer(sockaddr.LARGEST), c_int_buffer(sockaddr.LARGEST)
+    raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), c_int_buffer(sockaddr.MAX_SIZE)
     return call_libc("accept4", listener, raw, size, socket.SOCK_CLOEXEC), raw.raw[: value_of(size)]
 
 

@@ -230,7 +230,7 @@ class TracingGenerator:
 def _read_argument(call: Call) -> bytes:
     """Read the data that a call points to, if the trace shows it."""
     if call.nr in formatting.TAKES_ADDRESS:
-        address, length = call.a1, min(as_int(call.a2), sockaddr.LARGEST)
+        address, length = call.a1, min(as_int(call.a2), sockaddr.MAX_SIZE)
     elif call.nr == formatting.SETSOCKOPT:
         address, length = call.a3, min(as_int(call.a4), _MAX_VALUE_SIZE)
     else:

@@ -14,7 +14,7 @@ from typing import Any, Protocol
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux.wireguard import Device, TunnelError
+from appswitch.linux.wireguard import TunnelError, WireGuardDevice
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses
@@ -66,7 +66,7 @@ class SecureMember:
     def __init__(self, identity: Identity, memory: str, gossip_port: int, table: Table, router: Surroundings) -> None:
         self.identity, self.ledger = identity, identity.ledger
         self._gossip_port, self._table, self._router = gossip_port, table, router
-        device = Device(trust_file.device_name(memory), tunnel.NETWORK)
+        device = WireGuardDevice(trust_file.device_name(memory), tunnel.NETWORK)
         self.mesh = Mesh(identity, device, tunnel.port_beside(gossip_port), lambda: router.here.bind)
         self.endpoints = tls.Endpoints(identity, self._serve)
         self.exchange = Exchange(identity, self.endpoints, self.apply, lambda: router.ring, router.heard_ring)

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from contextlib import suppress
 
 from appswitch.linux import addresses, wireguard
-from appswitch.linux.wireguard import Device, Peer
+from appswitch.linux.wireguard import WireGuardDevice, WireGuardPeer
 from appswitch.switch.router.secure.identity import Identity
 from appswitch.trust.certificates import Host
 
@@ -25,12 +25,12 @@ _DISCARD_PORT = 9
 class Mesh:
     """`local`: this host's address outside the tunnel. Methods raise TunnelError, and must not overlap."""
 
-    def __init__(self, identity: Identity, device: Device, port: int, local: Callable[[], str]) -> None:
+    def __init__(self, identity: Identity, device: WireGuardDevice, port: int, local: Callable[[], str]) -> None:
         self._identity, self.device, self._port, self._local = identity, device, port, local
         before = identity.ledger.endpoint(identity.host.key)
         self.session = before.session if before else os.urandom(8)
         #: What the device has, with each peer's session. None: it must be read.
-        self._peers: dict[bytes, tuple[Peer, bytes]] | None = None
+        self._peers: dict[bytes, tuple[WireGuardPeer, bytes]] | None = None
         self._mtu = _DEFAULT_MTU - wireguard.OVERHEAD
         self._interface = ("", "")
         #: By tunnel address: the result of the last probe.
@@ -78,10 +78,10 @@ class Mesh:
         self._peers = wanted
         return [] if before is None else [peer.address for peer in changed if peer.endpoint]
 
-    def _peer(self, host: Host) -> tuple[Peer, bytes]:
+    def _peer(self, host: Host) -> tuple[WireGuardPeer, bytes]:
         place = self._identity.ledger.endpoint(host.key)
         endpoint = (place.address, place.port) if place else None
-        return Peer(host.tunnel_key, host.address, endpoint), place.session if place else b""
+        return WireGuardPeer(host.tunnel_key, host.address, endpoint), place.session if place else b""
 
     async def probe(self, address: str) -> bool:
         """Connect to a closed port: a refusal has come through the tunnel. This also starts a handshake."""
