@@ -2,7 +2,7 @@
 
 A program's host connects to this gateway's egress port and sends an authenticated header that names the destination
 (`header.egress`). The gateway checks policy, connects, replies with the result, and splices the two sockets. A client
-is "hurried" if it cannot wait long for that reply.
+is "hurried" if its program's socket is non-blocking; the gateway may then report success early.
 """
 
 from __future__ import annotations

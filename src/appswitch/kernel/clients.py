@@ -115,7 +115,7 @@ class RouteMaps:
 
     def _sync_programs(self) -> None:
         """Add, update and remove clients to match the programs in the table."""
-        records = {number: each for number, each in self._table.programs().items() if _uses_hooks(each)}
+        records = {number: record for number, record in self._table.programs().items() if _uses_hooks(record)}
         for number in (self._installed | self.by_number.keys()) - records.keys():
             self._remove_map(number, self.by_number.pop(number, None))
         for number, record in records.items():
