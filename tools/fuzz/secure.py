@@ -25,7 +25,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.router.secure import enrollment, tls
-from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.router.secure.identity import HostCredentials
 from appswitch.switch.trust_file import TrustState
 from appswitch.trust import certificates, issued_tokens, ledger, signing
 from appswitch.trust.certificates import Authority, Request
@@ -67,10 +67,10 @@ def _stored() -> TrustState:
     return TrustState("fuzz", _ME.secret, _ME.secret, _AUTHORITY.der, _ADMIN.secret, list(_STATEMENTS), tokens, 2)
 
 
-_IDENTITY = Identity("cluster.json", _stored())
+_IDENTITY = HostCredentials("cluster.json", _stored())
 
 
-def _identity() -> Identity:
+def _identity() -> HostCredentials:
     """The admin "me", with the members "a" and "b". A copy, because checking its signatures again takes long."""
     made = copy(_IDENTITY)
     made.tokens, made.ledger = list(made.tokens), copy(made.ledger)
@@ -235,7 +235,7 @@ def stored_trust(data: bytes) -> None:
         try:
             stored = trust_file.load(memory)
             assert stored is not None
-            identity = Identity(memory, stored)
+            identity = HostCredentials(memory, stored)
         except SwitchError:
             return
     assert set(identity.ledger.statements.values()) <= set(_STATEMENTS), "an altered statement was accepted"

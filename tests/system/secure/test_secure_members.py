@@ -186,8 +186,8 @@ def test_a_removed_host_is_out_and_cannot_return(hosts, udp_on):
     ]
 
     async def sync():
-        stolen = using.Identity(f"{known}/run.cluster", trust_file.load(f"{known}/run.cluster"))
-        endpoints = tls.Endpoints(stolen, None)
+        stolen = using.HostCredentials(f"{known}/run.cluster", trust_file.load(f"{known}/run.cluster"))
+        endpoints = tls.TlsTransport(stolen, None)
         async with endpoints.connect(stolen.ledger.members["h2"]) as link:
             assert "ids" not in await link.ask({"op": "sync"})
             with pytest.raises(tls.ERRORS):
@@ -300,7 +300,7 @@ def test_a_member_cannot_act_as_an_admin_or_as_another(hosts, udp_on):
             return link.recv(4096)
 
     assert b"malformed" in anonymous(b"\0\0\0\x09\x81\xa2op\xa4sync")
-    assert b"too long" in anonymous((tls.MAX_ANONYMOUS + 1).to_bytes(4))
+    assert b"too long" in anonymous((tls.MAX_ANONYMOUS_SIZE + 1).to_bytes(4))
     with pytest.raises(OSError):
         anonymous(b"", ssl.TLSVersion.TLSv1_2)
     admin.cli("tag", "web", "a=b", "--host", "h2")

@@ -11,7 +11,7 @@ from appswitch.cluster import keys
 from appswitch.header.keys import KeyRing
 from appswitch.model import tunnel
 from appswitch.switch import membership, trust_file
-from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.router.secure.identity import HostCredentials
 from appswitch.table.store import Table
 from support.hosts import PATIENCE
 from support.needs import need
@@ -112,7 +112,7 @@ def device(host):
 
 def identity(host):
     """All that somebody has who has taken the host over."""
-    return Identity(memory(host), trust_file.load(memory(host)))
+    return HostCredentials(memory(host), trust_file.load(memory(host)))
 
 
 def ring(host):

@@ -12,7 +12,7 @@ from appswitch.cluster.replica import SIGNATURE, Replica
 from appswitch.cluster.ring import Ring
 from appswitch.model import tunnel
 from appswitch.switch.router.secure import enrollment
-from appswitch.switch.router.secure.identity import Identity, new_keys
+from appswitch.switch.router.secure.identity import HostCredentials, new_keys
 from appswitch.trust import certificates, issued_tokens, ledger
 from appswitch.trust.certificates import Authority, Request
 from appswitch.trust.ledger import ENFORCED, Endpoint, Ledger
@@ -135,7 +135,10 @@ def test_tokens():
 
 
 def test_what_an_admin_refuses_to_certify(tmp_path):
-    admin, keys = Identity.found(f"{tmp_path}/cluster", new_keys("test"), "a"), Ring.founded(bytes(32))
+    admin, keys = (
+        HostCredentials.create_authority(f"{tmp_path}/cluster", new_keys("test"), "a"),
+        Ring.founded(bytes(32)),
+    )
     signer, proof = Signer.generate(), enrollment.proof_of(keys.secret)
     request = certificates.make_request(signer, "b", bytes(32))
 

@@ -133,7 +133,7 @@ def _stored_problems(facts: HostFacts) -> Iterator[str]:
         try:
             credentials = identity.load(membership.file_path(facts.run_dir, os.environ, facts.uid), saved)
             if credentials is not None and not credentials.is_member:
-                yield identity.removed(credentials)
+                yield identity.removal_message(credentials)
         except SwitchError as error:
             yield str(error)
 

@@ -55,7 +55,7 @@ class Members:
         """Where these, or all live ones, are outside any tunnel."""
         members = self.others() if members is None else members
         if secure := self._trust.enforced:
-            return secure.outside([member.name for member in members])
+            return secure.outer_addresses([member.name for member in members])
         if self._trust.member:  # during a conversion, some gossip in the tunnel already
             members = [member for member in members if not tunnel.is_tunnel_address(member.address)]
         return [(member.address, member.port) for member in members]

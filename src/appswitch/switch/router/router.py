@@ -82,16 +82,16 @@ class Router:
             settings.name,
             random.getrandbits(32),
             count_refusal,
-            self.heard_ring,
+            self.on_ring_received,
             lambda key, count: self._keys.renewal.heard(key, count),
         )
         self._trust = Trust(settings, options.memory, table, self)
         self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
         # If only the router has restarted, the others are probably alive: they get time to answer first.
         members.lists_absent = options.starting
-        self._replication = Replication(mirror, members.others, count_refusal, self.start, self._on_member_change)
+        self._replication = Replication(mirror, members.others, count_refusal, self.spawn, self._on_member_change)
         self._gate = PolicyGate(table, mirror, self._replication, settings.label, options.starting)
-        self._joiner = ClusterJoiner(settings, members, self._replication, self._gate, self.start)
+        self._joiner = ClusterJoiner(settings, members, self._replication, self._gate, self.spawn)
         self._keys: ClusterKeys = ClusterKeys(
             settings,
             table.directory,
@@ -123,7 +123,7 @@ class Router:
         if not self._stopping.is_set():
             self._report_address()
             self._start_tasks(f"{run_dir}/{poke.NAME}")
-            self.trust_changed([])
+            self.on_trust_changed([])
             await self._gate.wait()
             self._write_members()
             self._supervisor.send(messages.Joined())
@@ -162,7 +162,7 @@ class Router:
         )
         self._gate.begin(has_seeds=any(seed != address for seed in self._joiner.seeds))
         self._replication.begin()
-        self.start(self._gate.run())
+        self.spawn(self._gate.run())
         async with contextlib.AsyncExitStack() as undo:
             with listening(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
                 await node.start()
@@ -247,21 +247,21 @@ class Router:
             lambda: self._members.addresses() or list(self._settings.seeds), self._on_address_change
         )
         self._replication.announce()  # the changes that were made while no router ran
-        self.start(self._poll_members())
-        self.start(self._purge_hosts())
+        self.spawn(self._poll_members())
+        self.spawn(self._purge_hosts())
         if self._options.rejoin or not self._options.must_join:
-            self.start(self._joiner.reconnect())
+            self.spawn(self._joiner.reconnect())
         else:
             self._gate.seeds_tried()
-        self.start(self._keys.renewal.run())
-        self.start(self._trust.watch())
+        self.spawn(self._keys.renewal.run())
+        self.spawn(self._trust.watch())
         if self._serf is not None:
-            self.start(self._serf.keep_joined(self._serf_addresses))
+            self.spawn(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.disinherit)
         loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
         loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._members.absent.forget)
 
-    def start(self, work: Coroutine[Any, Any, object]) -> None:
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine in the background, and log its exception if it raises one."""
         task = asyncio.get_running_loop().create_task(self._guard(work))
         self._tasks.add(task)
@@ -291,21 +291,21 @@ class Router:
             if not self._joiner.tunnel:
                 self._members.node.set_address(address)
             if self._trust.member is not None:
-                self.start(self._trust.member.announce())
+                self.spawn(self._trust.member.announce())
             if self._serf is not None:
-                self.start(self._serf.move(address))
+                self.spawn(self._serf.move(address))
             self._replication.announce()
 
     def _on_message(self, message: Message) -> None:
         match message:
             case messages.Join(seeds, rejoin):
-                self.start(self._answer_join(seeds, rejoin=rejoin))
+                self.spawn(self._answer_join(seeds, rejoin=rejoin))
             case messages.RingApplied(ring):
                 self._keys.on_confirmed(Ring.of(ring))
             case messages.KeyRequest():
-                self.start(self._keys.answer(message, self._trust))
+                self.spawn(self._keys.answer(message, self._trust))
             case messages.TrustRequest():
-                self.start(self._answer_trust(message))
+                self.spawn(self._answer_trust(message))
 
     async def _answer_join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
@@ -325,7 +325,7 @@ class Router:
         finally:
             self._supervisor.send(messages.KeyReply(message.number, reply))
 
-    # The interface `secure.member.Surroundings`
+    # The interface `secure.member.RouterInterface`
 
     @property
     def here(self) -> membership.HostAddresses:
@@ -335,16 +335,16 @@ class Router:
     def ring(self) -> Ring:
         return self._keys.changes.ring
 
-    def heard_ring(self, ring: Ring) -> None:
+    def on_ring_received(self, ring: Ring) -> None:
         self._keys.changes.heard(ring)
 
     def live_names(self) -> list[str]:
         return [member.name for member in self._members.others()] if self._is_gossiping else []
 
-    def trust_changed(self, gone: list[str]) -> None:
+    def on_trust_changed(self, removed_names: list[str]) -> None:
         if not self._is_gossiping or (stage := self._trust.stage) is None:
             return
-        for name in gone:
+        for name in removed_names:
             self._members.node.expel(name)
             self._replication.expel(name)
         if stage >= ENCRYPTING and not self._is_encrypting:

@@ -1,4 +1,8 @@
-"""What `appswitch token`, `members remove` and `trust` do on a host with a certificate. Each step can be repeated."""
+"""Implements `appswitch token`, `members remove` and `trust` in the router of a host that has a certificate.
+
+Each action can safely be repeated. Most need an *admin* host, which has the certificate authority's key. They work by
+adding signed statements to the *ledger*, the replicated record of the members, and sending them to all hosts.
+"""
 
 from __future__ import annotations
 
@@ -23,23 +27,26 @@ from appswitch.trust.certificates import Host
 from appswitch.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.trust.signing import Untrusted
 
-_NAMED = 5
+_MAX_NAMES_LISTED = 5
 
 
 class Commands:
-    """`directory`: the table's. Methods raise Untrusted or SwitchError."""
+    """Handles `ManageTrust` requests. `directory` is the service table's. Methods raise Untrusted or SwitchError."""
 
     def __init__(self, member: SecureMember, label: str, directory: str) -> None:
         self._member, self._identity, self._ledger = member, member.identity, member.ledger
         self._label, self._directory = label, directory
 
-    async def answer(self, request: ManageTrust, own: Address, unenrolled: list[str]) -> object:
-        """`own`: this host's address outside the tunnel. `unenrolled`: the members without a certificate."""
+    async def answer(self, request: ManageTrust, own_address: Address, unenrolled: list[str]) -> object:
+        """Perform the request and return its result.
+
+        `own_address` is this host's address outside the tunnel. `unenrolled` names the members without a certificate.
+        """
         match request.action:
             case "token":
-                return self._create_token(own, request.ttl, request.uses, request.hosts)
+                return self._create_token(own_address, request.ttl, request.uses, request.hosts)
             case "tokens":
-                return self._tokens()
+                return self._list_tokens()
             case "revoke":
                 self._revoke(request.id)
             case "remove":
@@ -53,87 +60,97 @@ class Commands:
             case "advance":
                 await self._advance(request.stage)
             case "spread":
-                return _shortened(await self._member.exchange.with_all())
+                return _truncate_problems(await self._member.exchange.sync_all())
         return None
 
-    def _create_token(self, own: Address, ttl: float, uses: int, hosts: str) -> str:
+    def _create_token(self, own_address: Address, ttl: float, uses: int, hosts: str) -> str:
+        """Issue a join token for `ttl` seconds, `uses` joins, and the host names that match `hosts`."""
         self._identity.require_admin("create tokens")
         if self._ledger.stage < ENCRYPTING:
             raise SwitchError("tokens with limits need a secure cluster: run `appswitch trust enforce` first")
-        if not own[0]:
+        if not own_address[0]:
             raise SwitchError("this host currently has no address at which others can reach it: check its network")
         secret, now = os.urandom(16), time.time()
-        new = issued_tokens.Issued(issued_tokens.digest_of(secret), now + ttl, uses, hosts)
-        self._save_tokens(issued_tokens.with_new(self._identity.tokens, new, now, self._ledger.burned_tokens()))
-        return token_text.encode(token_text.Token(self._label, secret, (own,), self._ledger.authority.pin))
+        issued = issued_tokens.Issued(issued_tokens.digest_of(secret), now + ttl, uses, hosts)
+        self._save_tokens(issued_tokens.with_new(self._identity.tokens, issued, now, self._ledger.burned_tokens()))
+        return token_text.encode(token_text.Token(self._label, secret, (own_address,), self._ledger.authority.pin))
 
     def _save_tokens(self, tokens: list[issued_tokens.Issued]) -> None:
-        before, self._identity.tokens = self._identity.tokens, tokens
+        """Replace the issued tokens and save them. If saving fails, the old ones are restored."""
+        previous, self._identity.tokens = self._identity.tokens, tokens
         try:
             self._identity.save()
         except SwitchError:
-            self._identity.tokens = before
+            self._identity.tokens = previous
             raise
 
-    def _tokens(self) -> list[dict[str, Any]]:
+    def _list_tokens(self) -> list[dict[str, Any]]:
         self._identity.require_admin("list tokens")
         now, burned = time.time(), self._ledger.burned_tokens()
         return [
-            {"id": one.id, "state": one.state(now, burned), "expires": one.expires, "uses": one.uses}
-            | {"max_uses": one.max_uses or None, "hosts": one.hosts}
-            for one in self._identity.tokens
+            {"id": token.id, "state": token.state(now, burned), "expires": token.expires, "uses": token.uses}
+            | {"max_uses": token.max_uses or None, "hosts": token.hosts}
+            for token in self._identity.tokens
         ]
 
     def _revoke(self, id_: str) -> None:
         self._identity.require_admin("revoke tokens")
-        if all(one.id != id_ for one in self._identity.tokens):
+        if all(token.id != id_ for token in self._identity.tokens):
             raise SwitchError("this host has issued no such token: each admin has its own, see `appswitch token list`")
-        self._save_tokens([one._replace(revoked=True) if one.id == id_ else one for one in self._identity.tokens])
+        self._save_tokens(
+            [token._replace(revoked=True) if token.id == id_ else token for token in self._identity.tokens]
+        )
 
     async def _remove(self, name: str, *, force: bool) -> dict[str, Any]:
+        """Remove a host from the cluster, and report the members that have not confirmed it."""
         admin = self._identity.require_admin("remove members")
         if self._ledger.stage < ENFORCED:
             raise SwitchError("a host can only be removed from a secure cluster: run `appswitch trust enforce` first")
-        named = [host for host in self._ledger.certified() if host.name.lower() == name.lower()]
-        if not named:
-            near = similar_names(name[:80], self._ledger.members)
-            hint = f"did you mean {near[0]}?" if near else "`appswitch trust` lists the hosts"
+        matching = [host for host in self._ledger.certified() if host.name.lower() == name.lower()]
+        if not matching:
+            similar = similar_names(name[:80], self._ledger.members)
+            hint = f"did you mean {similar[0]}?" if similar else "`appswitch trust` lists the hosts"
             raise SwitchError(f"there is no host {name[:80]!r}: {hint}")
-        if self._identity.host in named:
+        if self._identity.host in matching:
             raise SwitchError("that is this host: run `appswitch leave`")
-        members = [host for host in named if self._ledger.is_member(host.key)]
-        if not force and any((place := self._ledger.endpoint(host.key)) and place.is_admin for host in members):
+        members = [host for host in matching if self._ledger.is_member(host.key)]
+        if not force and any((endpoint := self._ledger.endpoint(host.key)) and endpoint.is_admin for host in members):
             raise SwitchError(
                 f"{name} is an admin, and can certify itself again with the authority's key: if it is compromised, "
                 "create a new cluster; otherwise add --force"
             )
-        news = [ledger.removal(admin, host.key) for host in named]
-        self._ledger.merge(news)
+        removals = [ledger.removal(admin, host.key) for host in matching]
+        self._ledger.merge(removals)
         exchange = self._member.exchange
-        told = asyncio.gather(*(exchange.with_one(host, news) for host in members))
-        problem, unconfirmed, _ = await asyncio.gather(self._member.apply(), exchange.with_all(news), told)
+        notified = asyncio.gather(*(exchange.sync_with(host, removals) for host in members))
+        problem, unconfirmed, _ = await asyncio.gather(self._member.apply(), exchange.sync_all(removals), notified)
         if problem:
             raise SwitchError(f"the removal is not complete on this host, which {problem}")
-        revoked = sorted({host.token for host in named} - {""})
-        return {"name": named[0].name, "revoked": revoked, "unconfirmed": _shortened(unconfirmed)}
+        revoked = sorted({host.token for host in matching} - {""})
+        return {"name": matching[0].name, "revoked": revoked, "unconfirmed": _truncate_problems(unconfirmed)}
 
     async def _import(self, pem: str) -> None:
-        before, self._identity.admin = self._identity.admin, self._ledger.authority.signer_from(pem.encode())
+        """Make this host an admin by importing the authority's key."""
+        previous, self._identity.admin = self._identity.admin, self._ledger.authority.signer_from(pem.encode())
         try:
             self._identity.save()
         except SwitchError:
-            self._identity.admin = before
+            self._identity.admin = previous
             raise
-        changes.wake(self._directory, HEAD)  # an admin signs its policies
+        changes.wake(self._directory, HEAD)  # wake the policy store, because an admin signs its policies
         await self._member.announce()
 
     async def _check(self, unenrolled: list[str]) -> dict[str, Any]:
-        """`obstacles` keep hosts from working in the tunnel. `moved`: no host calls another outside it."""
+        """Check whether all members are ready for `trust enforce`.
+
+        `obstacles` lists what keeps hosts from using the tunnel. `moved` means that no host contacts another outside
+        it.
+        """
         self._identity.require_admin("enforce trust")
 
         async def ask(host: Host) -> tls.Message:
             try:
-                async with asyncio.timeout(mesh.PROBE_TIMEOUT + 3), self._member.endpoints.connect(host) as link:
+                async with asyncio.timeout(mesh.PROBE_TIMEOUT + 3), self._member.transport.connect(host) as link:
                     return await link.ask({"op": "check"})
             except tls.ERRORS:
                 return {"silent": True}
@@ -145,26 +162,33 @@ class Commands:
             if report.get("silent"):
                 obstacles.append(f"{host.name} does not answer")
             elif isinstance(down := report.get("down"), list) and down:
-                obstacles.append(f"the tunnel from {host.name} to {_some(down)} is down")
+                obstacles.append(f"the tunnel from {host.name} to {_format_names(down)} is down")
         moved = not any(report.get("clear") for report in reports)
-        return {"obstacles": obstacles[: 4 * _NAMED], "moved": moved, "stage": ledger.STAGES[self._ledger.stage]}
+        return {
+            "obstacles": obstacles[: 4 * _MAX_NAMES_LISTED],
+            "moved": moved,
+            "stage": ledger.STAGES[self._ledger.stage],
+        }
 
     async def _advance(self, stage: int) -> None:
+        """Advance the conversion to a secure cluster to `stage`."""
         if stage not in (ENCRYPTING, ENFORCED):
             raise malformed("`stage` is unknown")
         statement = ledger.advance(self._identity.require_admin("enforce trust"), stage)
         self._ledger.add(statement)
         if problem := await self._member.apply():
             raise Untrusted(f"this host {problem}")
-        if stage < ENFORCED:  # else the router restarts, and the next one tells all members
-            await self._member.exchange.with_all([statement])
+        if stage < ENFORCED:  # when trust is enforced the router restarts, and its successor notifies the members
+            await self._member.exchange.sync_all([statement])
 
 
-def _some(names: Iterable[object]) -> str:
-    found = [str(name)[:63] for name in names]
-    return ", ".join(found[:_NAMED]) + (f" and {len(found) - _NAMED} more" if len(found) > _NAMED else "")
+def _format_names(names: Iterable[object]) -> str:
+    truncated = [str(name)[:63] for name in names]
+    return ", ".join(truncated[:_MAX_NAMES_LISTED]) + (
+        f" and {len(truncated) - _MAX_NAMES_LISTED} more" if len(truncated) > _MAX_NAMES_LISTED else ""
+    )
 
 
-def _shortened(problems: dict[str, str]) -> dict[str, str]:
-    """A reply to the supervisor is one packet."""
+def _truncate_problems(problems: dict[str, str]) -> dict[str, str]:
+    """Truncate the problems, because a reply to the supervisor must fit into one packet."""
     return {name: problem[:200] for name, problem in sorted(problems.items())[:200]}

@@ -1,4 +1,8 @@
-"""This host's TCP connections with other hosts, by whether they use the tunnel. All calls block."""
+"""Finds this host's TCP connections with other hosts of a secure cluster, and resets those with removed hosts.
+
+Connections made before the cluster was converted to a secure one bypass the WireGuard tunnel, and are *cleartext*. All
+functions here block.
+"""
 
 from __future__ import annotations
 
@@ -16,94 +20,104 @@ from appswitch.model import tunnel
 from appswitch.model.address import is_loopback, unpack
 from appswitch.table.ends import INGRESS, REMOTE, read_ends
 
-_UNSPEC = bytes(16)
-#: The name of the gateway process, also of one that finishes its connections after an upgrade.
-_GATEWAY = b"appswitch-gw"
+_AF_UNSPEC_ADDRESS = bytes(16)
+#: The process name of the gateway, including an old one that drains its connections after an upgrade.
+_GATEWAY_PROCESS_NAME = b"appswitch-gw"
 
 
-class _Peer(NamedTuple):
+class _RemoteSocket(NamedTuple):
+    """A TCP socket's kernel cookie, and its remote address and port."""
+
     cookie: int
     address: str
     port: int
 
 
 def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[str]) -> int:
-    """Reset the connections with hosts that are no members. Returns how many it has not found.
+    """Reset the connections with hosts that are no longer members. Return how many could not be found.
 
-    Those are on their way from one process to another. `members`: tunnel addresses. `removed`: addresses outside the
-    tunnel, to which connections from before a conversion lead.
+    Those are being passed between processes. `members` has the members' tunnel addresses. `removed` has the removed
+    hosts' addresses outside the tunnel, which cleartext connections use.
     """
-    peers = _peers()
-    left = {
+    peers = _remote_sockets()
+    remaining = {
         inode for inode, peer in peers.items() if tunnel.is_tunnel_address(peer.address) and peer.address not in members
     }
     if outside := {inode: peer for inode, peer in peers.items() if peer.address in removed}:
-        left |= _clear(run_dir, outside)
-    for pid in procfs.processes() if left else ():
-        with suppress(OSError):  # it has ended
+        remaining |= _cleartext_inodes(run_dir, outside)
+    for pid in procfs.processes() if remaining else ():
+        with suppress(OSError):  # the process has exited
             thread = process.thread if (process := program_processes.find(pid)) else pid
             for number, inode in procfs.sockets(thread).items():
-                if inode in left and _reset(thread, number, inode):
-                    left.remove(inode)
-    return len(left)
+                if inode in remaining and _reset(thread, number, inode):
+                    remaining.remove(inode)
+    return len(remaining)
 
 
 def _reset(tid: int, number: int, inode: int) -> bool:
+    """Reset a thread's descriptor `number` by connecting it to AF_UNSPEC, if it still is the socket `inode`."""
     if (fd := pidfd.copy_of(tid, number)) < 0:
         return False
     try:
-        return os.fstat(fd).st_ino == inode and libc.call("connect", fd, _UNSPEC, len(_UNSPEC)) == 0
+        return (
+            os.fstat(fd).st_ino == inode and libc.call("connect", fd, _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS)) == 0
+        )
     finally:
         os.close(fd)
 
 
-def count_clear(run_dir: RunDir) -> int:
-    """How many connections with other hosts are older than the tunnel."""
-    return len(_clear(run_dir, _peers()))
+def count_cleartext(run_dir: RunDir) -> int:
+    """Return the number of cleartext connections with other hosts."""
+    return len(_cleartext_inodes(run_dir, _remote_sockets()))
 
 
-def note_carried(run_dir: RunDir, members: Container[str]) -> None:
-    """Record the gateway's connections with these addresses, at the moment when trust is enforced. Raises OSError.
+def record_gateway_connections(run_dir: RunDir, members: Container[str]) -> None:
+    """Record the gateway's connections with the addresses `members` at the moment when trust is enforced.
 
-    Whatever it exchanges with them outside the tunnel later is outside traffic.
+    Later connections with them outside the tunnel count as external traffic. Raises OSError if the file is unwritable.
     """
-    peers, inodes = _peers(), set[int]()
+    peers, inodes = _remote_sockets(), set[int]()
     for pid in procfs.processes():
         with suppress(OSError), open(f"/proc/{pid}/comm", "rb") as name:
-            if name.read().strip() == _GATEWAY:
+            if name.read().strip() == _GATEWAY_PROCESS_NAME:
                 inodes.update(procfs.sockets(pid).values())
     if cookies := [peer.cookie for inode, peer in peers.items() if inode in inodes and peer.address in members]:
-        storage.write_atomically(_carried_path(run_dir), json.dumps(cookies).encode())
+        storage.write_atomically(_gateway_record_path(run_dir), json.dumps(cookies).encode())
 
 
-def _carried_path(run_dir: RunDir) -> str:
+def _gateway_record_path(run_dir: RunDir) -> str:
     return f"{run_dir.state}/carried-in-the-clear"
 
 
-def _peers() -> dict[int, _Peer]:
-    """The connections that leave this host, by inode."""
+def _remote_sockets() -> dict[int, _RemoteSocket]:
+    """Return the TCP connections that leave this host, by inode."""
     with sock_diag.open_socket() as netlink:
-        found = sock_diag.tcp_open_to(netlink)
-    own = {one.address for one in addresses.assigned()}
+        sockets = sock_diag.tcp_open_to(netlink)
+    own_addresses = {assigned.address for assigned in addresses.assigned()}
     return {
-        inode: _Peer(cookie, unpack(address), port)
-        for inode, (cookie, (address, port)) in found.items()
-        if not is_loopback(address) and unpack(address) not in own
+        inode: _RemoteSocket(cookie, unpack(address), port)
+        for inode, (cookie, (address, port)) in sockets.items()
+        if not is_loopback(address) and unpack(address) not in own_addresses
     }
 
 
-def _clear(run_dir: RunDir, peers: dict[int, _Peer]) -> set[int]:
-    """The inodes of the connections within the cluster that do not use the tunnel."""
+def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket]) -> set[int]:
+    """Return the inodes of the connections within the cluster that bypass the tunnel."""
     stored = [end for path in glob.glob(f"{glob.escape(run_dir.state)}/ends-*") for end in read_ends(path)]
-    ends = {end.cookie: end for end in (*stored, *(each.end for each in kernel_sockets.connections(run_dir.table)))}
-    carried = set[int]()
-    with suppress(FileNotFoundError), open(_carried_path(run_dir), "rb") as file:
-        carried.update(json.load(file))
+    ends = {
+        end.cookie: end
+        for end in (*stored, *(connection.end for connection in kernel_sockets.connections(run_dir.table)))
+    }
+    gateway_cookies = set[int]()
+    with suppress(FileNotFoundError), open(_gateway_record_path(run_dir), "rb") as file:
+        gateway_cookies.update(json.load(file))
 
-    def is_within(peer: _Peer) -> bool:
+    def is_within_cluster(peer: _RemoteSocket) -> bool:
         if (end := ends.get(peer.cookie)) is None:
-            return peer.cookie in carried
+            return peer.cookie in gateway_cookies
         by_gateway = end.kind == INGRESS and (unpack(end.peer[0]), end.peer[1]) != (peer.address, peer.port)
         return end.kind == REMOTE or by_gateway
 
-    return {inode for inode, peer in peers.items() if not tunnel.is_tunnel_address(peer.address) and is_within(peer)}
+    return {
+        inode for inode, peer in peers.items() if not tunnel.is_tunnel_address(peer.address) and is_within_cluster(peer)
+    }

@@ -1,4 +1,8 @@
-"""How a host gets its certificate from an admin: with a token, or with the cluster's key while it is converted."""
+"""Enrollment: a host gets its certificate from an admin, which is a host with the certificate authority's key.
+
+The host authenticates with a join token or, while an existing cluster is converted to a secure one, with the cluster's
+shared key. `enroll` is the client side, and `admit` the admin's side.
+"""
 
 from __future__ import annotations
 
@@ -13,29 +17,34 @@ from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.switch import trust_file
 from appswitch.switch.router.secure import tls
-from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.router.secure.identity import HostCredentials
 from appswitch.switch.settings.parsers import host_name
 from appswitch.switch.trust_file import TrustState
 from appswitch.trust import certificates, issued_tokens, signing
 from appswitch.trust.ledger import ENFORCED
 from appswitch.trust.signing import Signer, Untrusted
 
-#: Seconds.
+#: Seconds for the whole exchange with the admin.
 TIMEOUT = 6.0
 
 
 def proof_of(cluster_secret: bytes) -> bytes:
+    """Derive the value with which a host proves that it knows the cluster's key."""
     return keys.derive(cluster_secret, b"appswitch enrollment 1")
 
 
 async def enroll(
-    memory: str, stored: TrustState, name: str, admin: tuple[str, int], pin: bytes, proof: dict[str, bytes]
-) -> tuple[Identity, Ring]:
-    """The keys are saved first, so that a repeated attempt costs no second use of the token. Raises SwitchError."""
-    trust_file.save(memory, stored)
+    membership_path: str, stored: TrustState, name: str, admin: tuple[str, int], pin: bytes, proof: dict[str, bytes]
+) -> tuple[HostCredentials, Ring]:
+    """Request and save a certificate. Return it with the cluster's key ring. Raises SwitchError on failure.
+
+    `pin` is the hash of the authority's certificate. The host's keys are saved first, so that a retry does not cost a
+    second use of the token.
+    """
+    trust_file.save(membership_path, stored)
     request = certificates.make_request(Signer(stored.secret), name, signing.tunnel_key(stored.tunnel_secret))
     try:
-        async with asyncio.timeout(TIMEOUT), tls.to_authority(admin, pin) as link:
+        async with asyncio.timeout(TIMEOUT), tls.connect_to_authority(admin, pin) as link:
             reply = await link.ask({"op": "enroll", "request": request, **proof})
             stored.authority, stored.statements = link.certificate, tls.byte_strings(reply, "statements")
             ring = Ring.of(reply.get("ring"))
@@ -47,13 +56,16 @@ async def enroll(
         ) from None
     except ValueError as error:
         raise SwitchError(f"this host cannot join at {admin[0]}: {error}") from None
-    identity = Identity(memory, stored)
+    identity = HostCredentials(membership_path, stored)
     identity.save()
     return identity, ring
 
 
-def admit(identity: Identity, message: tls.Message, ring: Ring, gossiping: Container[str]) -> None:
-    """Add the host's certificate to the ledger. `gossiping`: the live members' names. Raises Untrusted."""
+def admit(identity: HostCredentials, message: tls.Message, ring: Ring, live_names: Container[str]) -> None:
+    """Authenticate an enrollment request, and add the host's certificate to the ledger of members.
+
+    `live_names` are the members that gossip sees alive. Raises Untrusted if the request is refused.
+    """
     ledger, admin = identity.ledger, identity.admin
     if admin is None or not identity.is_member or not isinstance(message.get("request"), bytes):
         raise Untrusted("this host is not an admin of the cluster")
@@ -62,19 +74,23 @@ def admit(identity: Identity, message: tls.Message, ring: Ring, gossiping: Conta
         host_name(request.name)
     except SwitchError as error:
         raise Untrusted(str(error)) from None
-    before, token = ledger.host(request.key), None
+    existing, token = ledger.host(request.key), None
     match message:
         case {"token": bytes(secret)}:
-            burned, again = ledger.burned_tokens(), before is not None
-            token = issued_tokens.admitting(identity.tokens, secret, request.name, time.time(), burned, again=again)
-        case {"key": bytes(proof)} if ledger.stage < ENFORCED and request.name in gossiping:
+            burned, is_retry = ledger.burned_tokens(), existing is not None
+            token = issued_tokens.admitting(identity.tokens, secret, request.name, time.time(), burned, again=is_retry)
+        case {"key": bytes(proof)} if ledger.stage < ENFORCED and request.name in live_names:
             if not any(hmac.compare_digest(proof, proof_of(secret)) for secret in ring.secrets):
                 raise Untrusted("this host does not have the cluster's key")
         case _:
             raise Untrusted("the cluster admits hosts only by a token: create one with `appswitch token`")
-    if before is not None:
-        if not ledger.is_member(before.key) or before[:3] != request:
-            raise Untrusted(f"this host was certified as {before.name} before: run `appswitch leave`, then join again")
+    if existing is not None:
+        if not ledger.is_member(existing.key) or existing[:3] != request:
+            raise Untrusted(
+                f"this host was certified as {existing.name} before: run `appswitch leave`, then join again"
+            )
         return
     ledger.add(ledger.certificate(admin, request, token.id if token else ""))
-    identity.tokens = [one._replace(uses=one.uses + 1) if one is token else one for one in identity.tokens]
+    identity.tokens = [
+        issued._replace(uses=issued.uses + 1) if issued is token else issued for issued in identity.tokens
+    ]

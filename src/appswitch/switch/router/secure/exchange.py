@@ -1,12 +1,13 @@
-"""Keeps the members' ledgers equal, over mutual TLS. It works while the tunnel does not.
+"""Synchronizes the ledger, the signed statements about who is a member, between the hosts of a secure cluster.
 
-The author of a statement sends it to every member. Besides, each host compares its ledger with a random one's.
+It uses mutual TLS, so it works while the tunnel is down. The author of a statement sends it to every member. In
+addition, each host periodically compares its ledger with a random member's. An exchange has three rounds:
 
-    client: digest, its news        server: its ids, if the digests then differ
-    client: what the server lacks, the ids that it wants        server: those
-    client: the cluster's keys      server: the same, once it has saved and applied everything
+    client: its digest and new statements            server: its statement ids, if the digests still differ
+    client: what the server lacks, ids that it wants server: the wanted statements
+    client: the cluster's keys                       server: its keys, after saving and applying everything
 
-The keys come last. By then both sides know every removal that either knew.
+The keys are sent last, so that by then both sides know of every removal that either knew of.
 """
 
 from __future__ import annotations
@@ -17,94 +18,99 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 
 from appswitch.cluster.ring import Ring
 from appswitch.switch.router.secure import tls
-from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.router.secure.identity import HostCredentials
 from appswitch.trust.certificates import Host
 from appswitch.trust.ledger import ENFORCED, presented
 from appswitch.trust.signing import Untrusted
 
 log = logging.getLogger("appswitch.router")
 
-#: Seconds for one member.
+#: Seconds for the exchange with one member.
 TIMEOUT = 4.0
-_AT_ONCE = 128
+_MAX_CONCURRENT = 128
 
 
-class Exchange:
-    """`apply` puts a changed ledger into effect, and returns why it is not saved, if it is not."""
+class LedgerSync:
+    """Both sides of the exchange. `apply` enforces and saves a changed ledger, and returns an error message or None."""
 
     def __init__(
         self,
-        identity: Identity,
-        endpoints: tls.Endpoints,
+        identity: HostCredentials,
+        endpoints: tls.TlsTransport,
         apply: Callable[[], Awaitable[str | None]],
         ring: Callable[[], Ring],
-        heard_ring: Callable[[Ring], None],
+        on_ring: Callable[[Ring], None],
     ) -> None:
         self._identity, self._ledger, self._endpoints = identity, identity.ledger, endpoints
-        self._apply, self._ring, self._heard_ring = apply, ring, heard_ring
-        self._slots = asyncio.Semaphore(_AT_ONCE)
+        self._apply, self._ring, self._on_ring = apply, ring, on_ring
+        self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
-    async def with_all(self, news: Sequence[bytes] = (), reached: set[str] | None = None) -> dict[str, str]:
-        """Returns why, for each member that has not confirmed. `reached` gets the names of the others as they do."""
+    async def sync_all(self, new_statements: Sequence[bytes] = (), reached: set[str] | None = None) -> dict[str, str]:
+        """Sync with all members, and return an error for each that has not confirmed, by name.
 
-        async def one(host: Host) -> tuple[str, str | None]:
-            problem = await self.with_one(host, news)
+        The names of the other members are added to `reached` as they confirm.
+        """
+
+        async def sync_host(host: Host) -> tuple[str, str | None]:
+            problem = await self.sync_with(host, new_statements)
             if problem is None and reached is not None:
                 reached.add(host.name)
             return host.name, problem
 
-        results = await asyncio.gather(*map(one, self._identity.peers))
+        results = await asyncio.gather(*map(sync_host, self._identity.peers))
         return {name: problem for name, problem in results if problem is not None}
 
-    async def with_one(self, host: Host, news: Sequence[bytes] = ()) -> str | None:
-        """Returns why it has failed, if it has."""
+    async def sync_with(self, host: Host, new_statements: Sequence[bytes] = ()) -> str | None:
+        """Sync with one member, sending `new_statements` first. Return an error message, or None on success."""
         try:
             async with self._slots, asyncio.timeout(TIMEOUT), self._endpoints.connect(host) as link:
-                await self._as_client(link, host, news)
+                await self._as_client(link, host, new_statements)
         except Untrusted as error:
             return str(error)
         except tls.ERRORS:
             return "it does not answer"
         return None
 
-    async def _as_client(self, link: tls.Link, host: Host, news: Sequence[bytes]) -> None:
+    async def _as_client(self, link: tls.TlsConnection, host: Host, new_statements: Sequence[bytes]) -> None:
         ledger = self._ledger
-        statements = [*ledger.about(self._identity.host.key), *news]
+        statements = [*ledger.about(self._identity.host.key), *new_statements]
         reply = await link.ask({"op": "sync", "digest": ledger.digest, "statements": statements})
         await self._merge(reply)
         self._require_members(host)
-        theirs = set(tls.byte_strings(reply, "ids")) if "ids" in reply else set(ledger.statements)
-        lacking = self._of(ledger.statements.keys() - theirs)
-        await self._merge(await link.ask({"statements": lacking, "want": [*theirs - ledger.statements.keys()]}))
+        server_ids = set(tls.byte_strings(reply, "ids")) if "ids" in reply else set(ledger.statements)
+        lacking = self._statements_by_id(ledger.statements.keys() - server_ids)
+        await self._merge(await link.ask({"statements": lacking, "want": [*server_ids - ledger.statements.keys()]}))
         self._require_members(host)
-        self._take_ring(await link.ask(self._own_ring()))
+        self._receive_ring(await link.ask(self._ring_message()))
 
-    async def serve(self, link: tls.Link, message: tls.Message) -> None:
+    async def serve(self, link: tls.TlsConnection, message: tls.Message) -> None:
+        """Run the server side of an exchange, whose first message is `message`."""
         ledger = self._ledger
         host = ledger.authority.host(link.certificate)
         await self._merge(message, presented(host.der))
-        if not (ledger.is_member(host.key) and self._identity.is_member):  # tell it why, and no more
-            rival = [one for one in ledger.members.values() if one.name.lower() == host.name.lower()]
-            about = (ledger.about(one.key) for one in (host, self._identity.host, *rival))
+        if not (ledger.is_member(host.key) and self._identity.is_member):  # send only the statements that say why
+            same_name = [member for member in ledger.members.values() if member.name.lower() == host.name.lower()]
+            about = (ledger.about(member.key) for member in (host, self._identity.host, *same_name))
             await link.send({"statements": [statement for statements in about for statement in statements]})
             return
         await link.send({} if message.get("digest") == ledger.digest else {"ids": list(ledger.statements)})
         message = await link.receive()
         await self._merge(message)
         self._require_members(host)
-        await link.send({"statements": self._of(set(tls.byte_strings(message, "want")))})
+        await link.send({"statements": self._statements_by_id(set(tls.byte_strings(message, "want")))})
         message = await link.receive()
         self._require_members(host)
-        self._take_ring(message)
+        self._receive_ring(message)
         if problem := await self._apply():
             raise Untrusted(problem)
-        await link.send(self._own_ring())
+        await link.send(self._ring_message())
 
-    def _of(self, ids: Iterable[bytes]) -> list[bytes]:
+    def _statements_by_id(self, ids: Iterable[bytes]) -> list[bytes]:
         return [statement for id_ in ids if (statement := self._ledger.statements.get(id_))]
 
-    async def _merge(self, message: tls.Message, *more: bytes) -> None:
-        changed, refused = self._ledger.merge([*more, *tls.byte_strings(message, "statements")])
+    async def _merge(self, message: tls.Message, *extra: bytes) -> None:
+        """Merge the statements of `message` and `extra` into the ledger, and apply it if it has changed."""
+        changed, refused = self._ledger.merge([*extra, *tls.byte_strings(message, "statements")])
         if refused:
             log.warning("rejected %d statements that their authors have not signed", refused)
         if changed:
@@ -114,12 +120,13 @@ class Exchange:
         if not (self._ledger.is_member(host.key) and self._identity.is_member):
             raise Untrusted("one of the two hosts was removed")
 
-    def _own_ring(self) -> tls.Message:
+    def _ring_message(self) -> tls.Message:
+        """Return the message with this host's key ring. It is empty until trust is enforced."""
         return {"ring": self._ring().document()} if self._ledger.stage == ENFORCED else {}
 
-    def _take_ring(self, message: tls.Message) -> None:
+    def _receive_ring(self, message: tls.Message) -> None:
         if "ring" in message:
             try:
-                self._heard_ring(Ring.of(message["ring"]))
+                self._on_ring(Ring.of(message["ring"]))
             except ValueError:
                 raise Untrusted("its keys are malformed") from None

@@ -1,4 +1,8 @@
-"""This host's keys, its copy of the ledger, and on an admin the authority's key and tokens."""
+"""This host's credentials in a secure cluster, loaded from and saved to its trust file.
+
+They are its private keys and its copy of the *ledger*, the signed statements about who is a member. An *admin* host
+also has the certificate authority's key and the join tokens that it has issued.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +19,14 @@ from appswitch.trust.ledger import Ledger
 from appswitch.trust.signing import Signer, Untrusted
 
 
-class Identity:
-    """Of a host that has a certificate. Raises SwitchError if `stored` has none."""
+class HostCredentials:
+    """The credentials of a host that has a certificate. Raises SwitchError if `stored` has none or is inconsistent.
 
-    def __init__(self, memory: str, stored: TrustState) -> None:
-        self._memory, self._stored = memory, stored
+    `membership_path` is the file that records the cluster. The trust file is next to it.
+    """
+
+    def __init__(self, membership_path: str, stored: TrustState) -> None:
+        self._membership_path, self._stored = membership_path, stored
         self.tunnel_secret = stored.tunnel_secret
         try:
             self.signer, self.ledger = Signer(stored.secret), Ledger(Authority(stored.authority))
@@ -35,20 +42,20 @@ class Identity:
                 raise ValueError
         except (ValueError, TypeError):
             raise SwitchError(
-                f"{trust_file.path_beside(memory)}, which has this host's keys, is damaged: restore it from a backup, "
+                f"{trust_file.path_beside(membership_path)}, which has this host's keys, is damaged: restore it from a backup, "
                 "or run `appswitch leave --force` and join again with a new token"
             ) from None
         self.host: Host = host
 
     @classmethod
-    def found(cls, memory: str, stored: TrustState, name: str) -> Identity:
-        """The first admin, with a new authority. It is not saved yet."""
+    def create_authority(cls, membership_path: str, stored: TrustState, name: str) -> HostCredentials:
+        """Create a new authority, with this host as its first admin. The result is not saved yet."""
         admin = Signer.generate()
         authority = Authority.create(admin, stored.label)
         request = Request(name, Signer(stored.secret).public, signing.tunnel_key(stored.tunnel_secret))
         stored.authority, stored.authority_secret = authority.der, admin.secret
         stored.statements, stored.tokens = [Ledger(authority).certificate(admin, request, "")], []
-        return cls(memory, stored)
+        return cls(membership_path, stored)
 
     @property
     def is_member(self) -> bool:
@@ -56,13 +63,15 @@ class Identity:
 
     @property
     def peers(self) -> list[Host]:
-        """The other members; none if this host was removed."""
+        """The other members, or none if this host was removed."""
         return [host for host in self.ledger.members.values() if host.key != self.host.key] if self.is_member else []
 
     def require_admin(self, action: str) -> Signer:
-        """Raises Untrusted."""
+        """Return the authority's signer. Raises Untrusted, naming `action`, if this host is not an admin."""
         if self.admin is None:
-            admins = [one.name for one in self.peers if (place := self.ledger.endpoint(one.key)) and place.is_admin]
+            admins = [
+                peer.name for peer in self.peers if (endpoint := self.ledger.endpoint(peer.key)) and endpoint.is_admin
+            ]
             raise Untrusted(
                 f"only an admin host may {action}: run this on {' or '.join(admins[:3]) or 'one'}, or make this host "
                 "an admin with `appswitch trust import FILE`"
@@ -70,31 +79,33 @@ class Identity:
         return self.admin
 
     def save(self) -> None:
-        """Raises SwitchError."""
+        """Write the trust file. Raises SwitchError on failure."""
         stored = self._stored
         stored.authority_secret = self.admin.secret if self.admin else b""
         stored.statements, stored.tokens = list(self.ledger.statements.values()), list(map(list, self.tokens))
         stored.others, stored.is_removed = len(self.peers), not self.is_member
-        trust_file.save(self._memory, stored)
+        trust_file.save(self._membership_path, stored)
 
 
-def load(memory: str, settings: Membership) -> Identity | None:
-    """None if this host has no certificate in its cluster, and needs none. Raises SwitchError."""
-    stored = trust_file.load(memory)
+def load(membership_path: str, settings: Membership) -> HostCredentials | None:
+    """Load the credentials, or return None if the host has no certificate and needs none. May raise SwitchError."""
+    stored = trust_file.load(membership_path)
     if stored is not None and stored.label == settings.label and stored.authority:
-        return Identity(memory, stored)
+        return HostCredentials(membership_path, stored)
     if settings.secure:
         raise SwitchError(
-            f"this host's cluster is secure, but {trust_file.path_beside(memory)} with its keys is missing: restore "
+            f"this host's cluster is secure, but {trust_file.path_beside(membership_path)} with its keys is missing: restore "
             "it from a backup, or run `appswitch leave` and join again with a new token"
         )
     return None
 
 
-def removed(identity: Identity) -> str:
-    why = "was removed from" if identity.ledger.is_removed(identity.host.key) else "has lost its name to another in"
-    return f"this host {why} the cluster: run `appswitch leave`; to return, join with a new token"
+def removal_message(identity: HostCredentials) -> str:
+    """Return the error message for a host that is no longer a member."""
+    reason = "was removed from" if identity.ledger.is_removed(identity.host.key) else "has lost its name to another in"
+    return f"this host {reason} the cluster: run `appswitch leave`; to return, join with a new token"
 
 
 def new_keys(label: str) -> TrustState:
+    """Generate a host's signing key and tunnel key for the cluster `label`."""
     return TrustState(label, Signer.generate().secret, os.urandom(signing.KEY_SIZE))

@@ -1,4 +1,9 @@
-"""A host with a certificate: it serves TLS, keeps its tunnel up, and puts each change of the ledger into effect."""
+"""Runs this host as a member of a secure cluster: serves TLS, keeps the WireGuard tunnel up, and applies the ledger.
+
+The *ledger* is the replicated set of signed statements about who is a member, and at which endpoint (its address
+outside the tunnel). Each change of it is saved, written to the service table, and configured in WireGuard. Connections
+with removed hosts are reset.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +25,8 @@ from appswitch.switch import trust_file
 from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import connections, enrollment, tls
-from appswitch.switch.router.secure.exchange import Exchange
-from appswitch.switch.router.secure.identity import Identity, removed
+from appswitch.switch.router.secure.exchange import LedgerSync
+from appswitch.switch.router.secure.identity import HostCredentials, removal_message
 from appswitch.switch.router.secure.mesh import DOWN, UNKNOWN, UP, Mesh
 from appswitch.table import changes
 from appswitch.table.store import Table
@@ -32,17 +37,17 @@ from appswitch.trust.signing import Untrusted
 
 log = logging.getLogger("appswitch.router")
 
-#: Seconds between checks of the device. Each also probes one peer.
+#: Seconds between checks of the WireGuard device. Each check also probes one peer.
 CHECK_INTERVAL = 1.0
-#: Seconds that a start waits for the other members before it gossips.
+#: Seconds that a starting router waits for the other members' answers before it starts gossip.
 INTRODUCTION_TIMEOUT = 2.0
-#: Seconds between comparisons with a random member, and the same while a tunnel is down.
+#: Seconds between ledger comparisons with a random member: normally, and while a tunnel is down.
 SYNC_INTERVAL, RETRY_INTERVAL = 30.0, 3.0
-_RESET_ROUNDS = 60
+_MAX_RESET_ROUNDS = 60
 
 
-class Surroundings(Protocol):
-    """The rest of the router."""
+class RouterInterface(Protocol):
+    """The parts of the router that the secure cluster's code uses."""
 
     @property
     def here(self) -> HostAddresses:
@@ -51,39 +56,43 @@ class Surroundings(Protocol):
     @property
     def ring(self) -> Ring: ...
 
-    def heard_ring(self, ring: Ring) -> None: ...
+    def on_ring_received(self, ring: Ring) -> None: ...
 
     def live_names(self) -> list[str]:
-        """Of the other members, as the gossip sees them."""
+        """Return the names of the other members that gossip sees alive."""
 
-    def trust_changed(self, gone: list[str]) -> None:
-        """The ledger has changed, and these members were removed."""
+    def on_trust_changed(self, removed_names: list[str]) -> None:
+        """Handle a change of the ledger. `removed_names` are the members that it has removed."""
 
-    def start(self, work: Coroutine[Any, Any, object]) -> None: ...
+    def spawn(self, work: Coroutine[Any, Any, object]) -> None: ...
 
 
 class SecureMember:
-    def __init__(self, identity: Identity, memory: str, gossip_port: int, table: Table, router: Surroundings) -> None:
+    """This host's TLS server, tunnel and background tasks, once it has a certificate."""
+
+    def __init__(
+        self, identity: HostCredentials, membership_path: str, gossip_port: int, table: Table, router: RouterInterface
+    ) -> None:
         self.identity, self.ledger = identity, identity.ledger
         self._gossip_port, self._table, self._router = gossip_port, table, router
-        device = WireGuardDevice(trust_file.device_name(memory), tunnel.NETWORK)
+        device = WireGuardDevice(trust_file.device_name(membership_path), tunnel.NETWORK)
         self.mesh = Mesh(identity, device, tunnel.port_beside(gossip_port), lambda: router.here.bind)
-        self.endpoints = tls.Endpoints(identity, self._serve)
-        self.exchange = Exchange(identity, self.endpoints, self.apply, lambda: router.ring, router.heard_ring)
+        self.transport = tls.TlsTransport(identity, self._serve)
+        self.exchange = LedgerSync(identity, self.transport, self.apply, lambda: router.ring, router.on_ring_received)
         self._lock = asyncio.Lock()
-        self._applied = b""
+        self._applied_digest = b""
         self._peers: list[Host] = identity.peers
-        self._resets = _RESET_ROUNDS
+        self._reset_rounds_left = _MAX_RESET_ROUNDS
         self._run_dir = RunDir(os.path.dirname(table.directory))
-        #: The members that have answered since the start.
+        #: The members that have answered since this router started.
         self._reached: set[str] = set()
-        #: What has failed, by its cause. Each is retried.
+        #: The current error messages, by cause. Each failed step is retried.
         self.problems: dict[str, str] = {}
 
     async def open(self, wildcard: str, *, wait: bool) -> None:
-        """Bring the tunnel up, and tell the members where this host is; with `wait`, await their answers.
+        """Start the tunnel and the TLS server, and announce this host's endpoint. Raises SwitchError on failure.
 
-        Raises SwitchError.
+        With `wait`, also wait briefly for the members' answers.
         """
         port, family = tunnel.port_beside(self._gossip_port), socket.AF_INET6 if ":" in wildcard else socket.AF_INET
         try:
@@ -94,152 +103,166 @@ class SecureMember:
             ) from None
         try:
             await self.mesh.repair()
-            self._sign_endpoint(always=True)  # its number counts the starts
+            self._sign_endpoint(always=True)  # always, because the statement's number counts this host's starts
             if problem := await self.apply():
                 raise TunnelError(problem)
         except TunnelError as error:
             listener.close()
             raise SwitchError(str(error)) from None
         listener.setblocking(False)
-        self._router.start(self.endpoints.accept(listener))
+        self._router.spawn(self.transport.accept(listener))
         introduced = asyncio.Event()
 
         async def introduce() -> None:
-            await self.exchange.with_all(reached=self._reached)
+            await self.exchange.sync_all(reached=self._reached)
             introduced.set()
             await self._keep_in_sync()
 
-        self._router.start(introduce())
+        self._router.spawn(introduce())
         with suppress(TimeoutError):
             await asyncio.wait_for(introduced.wait(), INTRODUCTION_TIMEOUT if wait else 0)
         for address, _ in self.seeds():
-            self._router.start(self.mesh.probe(address))
-        self._router.start(self._maintain())
+            self._router.spawn(self.mesh.probe(address))
+        self._router.spawn(self._maintain())
 
     def seeds(self) -> list[Address]:
-        """Where some members gossip in the tunnel: those that have answered, or else any."""
+        """Return gossip addresses in the tunnel to join through, preferring members that have answered."""
         peers = [host for host in self.identity.peers if host.name in self._reached] or self.identity.peers
-        found = [(host.address, place.gossip_port) for host in peers if (place := self.ledger.endpoint(host.key))]
-        return random.sample(found, min(len(found), MAX_SEEDS))
+        addresses = [
+            (host.address, announced.gossip_port) for host in peers if (announced := self.ledger.endpoint(host.key))
+        ]
+        return random.sample(addresses, min(len(addresses), MAX_SEEDS))
 
-    def outside(self, names: list[str]) -> list[Address]:
-        """The addresses of these members outside the tunnel."""
-        places = (self.ledger.endpoint(host.key) for name in names if (host := self.ledger.members.get(name)))
-        return [(place.address, place.gossip_port) for place in places if place]
+    def outer_addresses(self, names: list[str]) -> list[Address]:
+        """Return the gossip addresses of these members outside the tunnel."""
+        endpoints = (self.ledger.endpoint(host.key) for name in names if (host := self.ledger.members.get(name)))
+        return [(announced.address, announced.gossip_port) for announced in endpoints if announced]
 
     def key_of(self, name: str) -> bytes | None:
+        """Return a member's public key, or None if that host or this one is not a member."""
         host = self.ledger.members.get(name)
         return host.key if host and self.identity.is_member else None
 
     def admits(self, name: str, address: str) -> bool:
+        """Return whether `name` is a member and `address` is its tunnel address."""
         return self.key_of(name) is not None and self.ledger.members[name].address == address
 
     def describe(self, name: str) -> dict[str, Any] | None:
-        """For `appswitch members`."""
+        """Return the `tunnel` field of a row of `appswitch members`, or None for a host that is not a member."""
         if (host := self.ledger.members.get(name)) is None or not self.identity.is_member:
             return None
-        place, state = self.ledger.endpoint(host.key), self.mesh.states.get(host.address, UNKNOWN)
+        announced, state = self.ledger.endpoint(host.key), self.mesh.states.get(host.address, UNKNOWN)
         if host.key == self.identity.host.key:
             state = DOWN if "tunnel" in self.problems else UP
-        endpoint, port = (place.address, place.port) if place else (None, None)
-        return {"state": state, "endpoint": endpoint, "port": port, "admin": bool(place and place.is_admin)}
+        endpoint, port = (announced.address, announced.port) if announced else (None, None)
+        return {"state": state, "endpoint": endpoint, "port": port, "admin": bool(announced and announced.is_admin)}
 
     def unreached(self) -> list[str]:
-        """The live members to which the tunnel is down."""
+        """Return the live members to which the tunnel is down."""
         live = set(self._router.live_names())
-        return sorted(one.name for one in self._peers if one.name in live and self.mesh.states.get(one.address) == DOWN)
+        return sorted(
+            host.name for host in self._peers if host.name in live and self.mesh.states.get(host.address) == DOWN
+        )
 
     async def announce(self) -> None:
-        """Tell all members if this host has moved, restarted its tunnel, or become an admin."""
+        """Notify all members if this host has moved, restarted its tunnel, or become an admin."""
         if self._sign_endpoint():
             await self.apply()
-            self._router.start(self.exchange.with_all())
+            self._router.spawn(self.exchange.sync_all())
 
     def _sign_endpoint(self, *, always: bool = False) -> bool:
+        """Add this host's endpoint to the ledger if it has changed, or `always`. Return whether it was added."""
         identity, address = self.identity, self._router.here.address
-        now = Endpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
-        if not address or (now == self.ledger.endpoint(identity.host.key) and not always):
+        current = Endpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
+        if not address or (current == self.ledger.endpoint(identity.host.key) and not always):
             return False
         try:
-            self.ledger.add(self.ledger.moved(identity.signer, now))
+            self.ledger.add(self.ledger.moved(identity.signer, current))
         except Untrusted:
-            self._report("address", f"{address} cannot carry the tunnel: choose another with --node-interface")
+            self._set_problem("address", f"{address} cannot carry the tunnel: choose another with --node-interface")
             return False
-        self._report("address", None)
+        self._set_problem("address", None)
         return True
 
     async def leave(self) -> None:
-        """Give up the certificate, so that its name is free again."""
+        """Give up the certificate, so that this host's name becomes available again."""
         self.problems["removed"] = "this host has left"
         with suppress(TimeoutError):
             async with asyncio.timeout(INTRODUCTION_TIMEOUT):
-                await self.exchange.with_all([statements.removal(self.identity.signer, self.identity.host.key)])
+                await self.exchange.sync_all([statements.removal(self.identity.signer, self.identity.host.key)])
 
     async def apply(self) -> str | None:
-        """Enforce the ledger, and save it. Returns what has failed. Cancelling the caller does not stop it."""
+        """Enforce and save the ledger. Return an error message or None. Cancelling the caller does not stop this."""
         return await asyncio.shield(self._apply())
 
     async def _apply(self) -> str | None:
         async with self._lock:
-            if (digest := self.ledger.digest) != self._applied or self.problems.keys() & {"peers", "table", "file"}:
+            if (digest := self.ledger.digest) != self._applied_digest or self.problems.keys() & {
+                "peers",
+                "table",
+                "file",
+            }:
                 await self._enforce()
-                self._applied = digest
+                self._applied_digest = digest
             return next((self.problems[cause] for cause in ("peers", "table", "file") if cause in self.problems), None)
 
     async def _enforce(self) -> None:
-        identity, before, self._peers = self.identity, self._peers, self.identity.peers
+        """Bring the trust file, the table, the tunnel and the open connections in line with the ledger."""
+        identity, previous_peers, self._peers = self.identity, self._peers, self.identity.peers
         try:
             identity.save()
-            self._report("file", None)
+            self._set_problem("file", None)
         except SwitchError as error:
-            self._report("file", str(error))
+            self._set_problem("file", str(error))
         if not identity.is_member and "removed" not in self.problems:
-            self._report("removed", removed(identity))
+            self._set_problem("removed", removal_message(identity))
         self._write_table()
-        gone = [host.name for host in set(before) - set(self._peers)]
-        if gone:
-            log.info("no longer in the cluster: %s", ", ".join(gone))
-            self._resets = _RESET_ROUNDS
+        removed_names = [host.name for host in set(previous_peers) - set(self._peers)]
+        if removed_names:
+            log.info("no longer in the cluster: %s", ", ".join(removed_names))
+            self._reset_rounds_left = _MAX_RESET_ROUNDS
         await self._update_peers()
-        self._router.trust_changed(gone)
-        if gone:
+        self._router.on_trust_changed(removed_names)
+        if removed_names:
             await self._reset_connections()
 
     def _write_table(self) -> None:
+        """Once trust is enforced, write the authority and the members' tunnel addresses for the other processes."""
         if self.ledger.stage < ENFORCED:
             return
         hosts, is_new = (self.identity.host, *self._peers), self._table.trust.authority() is None
         try:
             if is_new:
-                connections.note_carried(self._run_dir, self._addresses(self._peers))
+                connections.record_gateway_connections(self._run_dir, self._endpoint_addresses(self._peers))
             self._table.trust.put(self.ledger.authority.key, {host.address: host.name for host in hosts})
-            self._report("table", None)
+            self._set_problem("table", None)
         except OSError as error:
-            self._report("table", f"cannot write the members ({error.strerror}): free space in the run directory")
+            self._set_problem("table", f"cannot write the members ({error.strerror}): free space in the run directory")
         if is_new:
-            changes.wake(self._table.directory, HEAD)  # an admin signs its policies
+            changes.wake(self._table.directory, HEAD)  # wake the policy store, because an admin signs its policies
 
     async def _update_peers(self) -> None:
         try:
             for address in await self.mesh.update_peers():
-                self._router.start(self.mesh.probe(address))
-            self._report("peers", None)
+                self._router.spawn(self.mesh.probe(address))
+            self._set_problem("peers", None)
         except TunnelError as error:
-            self._report("peers", f"cannot configure the tunnel: {error}")
+            self._set_problem("peers", f"cannot configure the tunnel: {error}")
 
     async def _reset_connections(self) -> None:
         members = {host.address for host in (self.identity.host, *self.identity.peers)}
         others = (host for host in self.ledger.certified() if host.key != self.identity.host.key)
-        gone = self._addresses(others) - self._addresses(self.identity.peers)
+        removed_addresses = self._endpoint_addresses(others) - self._endpoint_addresses(self.identity.peers)
         with suppress(OSError):
-            left = await asyncio.to_thread(connections.reset_removed, self._run_dir, members, gone)
-            # A switch that starts adopts its programs, and their connections, a moment later.
-            self._resets = self._resets - 1 if left or gone else 0
+            remaining = await asyncio.to_thread(connections.reset_removed, self._run_dir, members, removed_addresses)
+            # Repeat, because a starting switch adopts its programs and their connections a moment later.
+            self._reset_rounds_left = self._reset_rounds_left - 1 if remaining or removed_addresses else 0
 
-    def _addresses(self, hosts: Iterable[Host]) -> set[str]:
-        return {place.address for host in hosts if (place := self.ledger.endpoint(host.key))}
+    def _endpoint_addresses(self, hosts: Iterable[Host]) -> set[str]:
+        return {announced.address for host in hosts if (announced := self.ledger.endpoint(host.key))}
 
-    def _report(self, cause: str, problem: str | None) -> None:
+    def _set_problem(self, cause: str, problem: str | None) -> None:
+        """Record and log a new problem for `cause`, or clear it if `problem` is None."""
         if problem is None:
             self.problems.pop(cause, None)
         elif problem != self.problems.get(cause):
@@ -247,18 +270,19 @@ class SecureMember:
             log.error("%s", problem)
 
     async def _maintain(self) -> None:
-        turn: list[Host] = []
+        """Periodically repair the tunnel, retry failed steps, and probe the peers in turn."""
+        to_probe: list[Host] = []
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             if not self.mesh.is_intact() or "tunnel" in self.problems:
                 await self._repair()
             await self.announce()
             await self.apply()
-            if self._resets > 0:
+            if self._reset_rounds_left > 0:
                 await self._reset_connections()
-            turn = turn or self.identity.peers
-            if turn:
-                self._router.start(self.mesh.probe(turn.pop().address))
+            to_probe = to_probe or self.identity.peers
+            if to_probe:
+                self._router.spawn(self.mesh.probe(to_probe.pop().address))
 
     async def _repair(self) -> None:
         async with self._lock:
@@ -266,23 +290,28 @@ class SecureMember:
                 log.warning("the tunnel's device, route or firewall rules have changed: setting them up again")
             try:
                 await self.mesh.repair()
-                self._report("tunnel", None)
+                self._set_problem("tunnel", None)
             except TunnelError as error:
-                self._report("tunnel", f"the tunnel is down: {error}")
+                self._set_problem("tunnel", f"the tunnel is down: {error}")
             else:
                 await self._update_peers()
 
     async def _keep_in_sync(self) -> None:
+        """Periodically sync the ledger with a random member, and more often with one whose tunnel is down."""
         waited = 0.0
         while True:
             await asyncio.sleep(RETRY_INTERVAL)
             waited, peers = waited + RETRY_INTERVAL, self.identity.peers
             down = [host for host in peers if self.mesh.states.get(host.address) == DOWN]
-            if peers and (down or waited >= SYNC_INTERVAL):  # it may have moved, or not know of this host
+            # A peer that is down may have moved, or may not know this host.
+            if peers and (down or waited >= SYNC_INTERVAL):
                 waited = 0.0
-                await asyncio.gather(*map(self.exchange.with_one, {random.choice(down or peers), random.choice(peers)}))
+                await asyncio.gather(
+                    *map(self.exchange.sync_with, {random.choice(down or peers), random.choice(peers)})
+                )
 
-    async def _serve(self, link: tls.Link) -> None:
+    async def _serve(self, link: tls.TlsConnection) -> None:
+        """Handle one incoming TLS connection."""
         message = await link.receive()
         if message.get("op") == "enroll":
             enrollment.admit(self.identity, message, self._router.ring, self._router.live_names())
@@ -297,18 +326,20 @@ class SecureMember:
             raise Untrusted("the request is refused")
 
     async def check(self) -> tls.Message:
-        """The live members that this host cannot reach through the tunnel, and those that it calls outside it."""
+        """Return the live members that the tunnel does not reach ("down"), and those contacted outside it ("clear")."""
         live = set(self._router.live_names())
         peers = [host for host in self.identity.peers if host.name in live]
-        works = await asyncio.gather(*(self.mesh.probe(host.address) for host in peers))
-        reals = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
-        reals |= {(host.name, place.address[0]) for host in peers if (place := self._table.relay(host.name))}
+        results = await asyncio.gather(*(self.mesh.probe(host.address) for host in peers))
+        contacted = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
+        contacted |= {
+            (host.name, announced.address[0]) for host in peers if (announced := self._table.relay(host.name))
+        }
         return {
-            "down": [host.name for host, is_up in zip(peers, works, strict=True) if not is_up],
+            "down": [host.name for host, is_up in zip(peers, results, strict=True) if not is_up],
             "clear": sorted(
                 {
                     name
-                    for name, address in reals
+                    for name, address in contacted
                     if name in self.ledger.members and not tunnel.is_tunnel_address(address)
                 }
             ),

@@ -1,7 +1,8 @@
-"""TLS 1.3 between the switches, outside the tunnel. It carries MessagePack maps, each after its length.
+"""TLS 1.3 connections between the hosts of a secure cluster, outside the tunnel, for enrollment and ledger sync.
 
-Members present their certificates to each other. A host that joins has none, and knows only the hash of the
-authority's. It asks for the server name "authority", under which an admin presents that certificate itself.
+Each message is a MessagePack map with a 4-byte length prefix. Members present their certificates to each other. A
+joining host has none, and knows only the hash of the authority's certificate. It requests the server name "authority",
+for which an admin host presents that certificate itself.
 """
 
 from __future__ import annotations
@@ -18,31 +19,31 @@ from typing import Any
 
 import msgpack
 
-from appswitch.switch.router.secure.identity import Identity
+from appswitch.switch.router.secure.identity import HostCredentials
 from appswitch.trust import certificates
 from appswitch.trust.signing import Signer, Untrusted
 
 log = logging.getLogger("appswitch.router")
 
-#: Bytes of a message from a member, and from a host without a certificate.
-MAX_MESSAGE, MAX_ANONYMOUS = 32 << 20, 4096
-#: Connections that are served at once. One more ends the oldest.
+#: The maximum size in bytes of a message from a member, and from a host without a certificate.
+MAX_MESSAGE_SIZE, MAX_ANONYMOUS_SIZE = 32 << 20, 4096
+#: The maximum number of connections served concurrently. A further one closes the oldest.
 MAX_CONNECTIONS = 256
-#: Seconds for a connection.
+#: The maximum duration of an incoming connection, in seconds.
 SERVE_TIMEOUT = 20.0
 _AUTHORITY_NAME = "authority"
-#: All that a peer or the network can cause.
+#: Every exception that a peer or the network can cause.
 ERRORS = (OSError, EOFError, Untrusted)
 
 Message = dict[str, Any]
 
 
-class Link:
-    """Methods raise one of `ERRORS`."""
+class TlsConnection:
+    """An established TLS connection that carries messages. Its methods raise one of `ERRORS` on failure."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self._reader, self._writer = reader, writer
-        #: The peer's, in DER; empty if it has presented none.
+        #: The peer's certificate in DER, or empty if it presented none.
         self.certificate: bytes = writer.get_extra_info("ssl_object").getpeercert(binary_form=True) or b""
 
     async def send(self, message: Message) -> None:
@@ -52,11 +53,12 @@ class Link:
 
     async def receive(self) -> Message:
         length = int.from_bytes(await self._reader.readexactly(4))
-        if length > (MAX_MESSAGE if self.certificate else MAX_ANONYMOUS):
+        if length > (MAX_MESSAGE_SIZE if self.certificate else MAX_ANONYMOUS_SIZE):
             raise Untrusted("a message is too long")
         return decode(await self._reader.readexactly(length))
 
     async def ask(self, message: Message) -> Message:
+        """Send a message and return the reply. Raises Untrusted if the reply is an error."""
         await self.send(message)
         reply = await self.receive()
         if "error" in reply:
@@ -65,10 +67,10 @@ class Link:
 
 
 def decode(data: bytes) -> Message:
-    """Raises Untrusted."""
+    """Decode a message. Raises Untrusted if it is malformed."""
     try:
         message = msgpack.unpackb(data, max_array_len=1 << 17, max_map_len=64)
-    except Exception:  # msgpack has many
+    except Exception:  # msgpack raises many different types
         message = None
     if not isinstance(message, dict):
         raise Untrusted("a message is malformed")
@@ -76,25 +78,25 @@ def decode(data: bytes) -> Message:
 
 
 def byte_strings(message: Message, key: str) -> list[bytes]:
-    """Raises Untrusted."""
-    found = message.get(key, [])
-    if not isinstance(found, list) or not all(isinstance(item, bytes) for item in found):
+    """Return the list of byte strings under `key`, by default empty. Raises Untrusted if it has another type."""
+    values = message.get(key, [])
+    if not isinstance(values, list) or not all(isinstance(item, bytes) for item in values):
         raise Untrusted("a message is malformed")
-    return found
+    return values
 
 
 @asynccontextmanager
-async def _connect(address: tuple[str, int], context: ssl.SSLContext, name: str) -> AsyncIterator[Link]:
+async def _connect(address: tuple[str, int], context: ssl.SSLContext, name: str) -> AsyncIterator[TlsConnection]:
     reader, writer = await asyncio.open_connection(*address, ssl=context, server_hostname=name)
     try:
-        yield Link(reader, writer)
+        yield TlsConnection(reader, writer)
     finally:
         writer.transport.abort()
 
 
 @asynccontextmanager
-async def to_authority(address: tuple[str, int], pin: bytes) -> AsyncIterator[Link]:
-    """Nothing is sent unless the server has proven that it has the key of the certificate with this hash."""
+async def connect_to_authority(address: tuple[str, int], pin: bytes) -> AsyncIterator[TlsConnection]:
+    """Connect to an admin host. Raises Untrusted, before sending anything, unless its certificate's hash is `pin`."""
     context = _context(ssl.PROTOCOL_TLS_CLIENT)
     context.verify_mode = ssl.CERT_NONE
     async with _connect(address, context, _AUTHORITY_NAME) as link:
@@ -103,14 +105,14 @@ async def to_authority(address: tuple[str, int], pin: bytes) -> AsyncIterator[Li
         yield link
 
 
-class Endpoints:
-    """This host as a TLS server and client among the members. `serve` gets each connection."""
+class TlsTransport:
+    """This host's TLS server and client for other members. `serve` is called with each incoming connection."""
 
-    def __init__(self, identity: Identity, serve: Callable[[Link], Awaitable[None]]) -> None:
+    def __init__(self, identity: HostCredentials, serve: Callable[[TlsConnection], Awaitable[None]]) -> None:
         self._identity, self._serve = identity, serve
         self._client, self._server = _context(ssl.PROTOCOL_TLS_CLIENT), _context(ssl.PROTOCOL_TLS_SERVER)
         for context in (self._client, self._server):
-            _present(context, identity.host.der, identity.signer)
+            _load_certificate(context, identity.host.der, identity.signer)
             context.load_verify_locations(cadata=identity.ledger.authority.der)
         self._server.verify_mode, self._server.sni_callback = ssl.CERT_OPTIONAL, self._choose_certificate
         self._serving: dict[asyncio.Task[None], None] = {}
@@ -118,21 +120,22 @@ class Endpoints:
     def _choose_certificate(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: object) -> None:
         if name == _AUTHORITY_NAME and self._identity.admin is not None:
             context = _context(ssl.PROTOCOL_TLS_SERVER)
-            _present(context, self._identity.ledger.authority.der, self._identity.admin)
+            _load_certificate(context, self._identity.ledger.authority.der, self._identity.admin)
             connection.context = context
 
     @asynccontextmanager
-    async def connect(self, host: certificates.Host) -> AsyncIterator[Link]:
-        place = self._identity.ledger.endpoint(host.key)
-        if place is None:
+    async def connect(self, host: certificates.Host) -> AsyncIterator[TlsConnection]:
+        """Connect to a member at its announced endpoint. Raises Untrusted if a different host answers."""
+        endpoint = self._identity.ledger.endpoint(host.key)
+        if endpoint is None:
             raise Untrusted("it has never announced an address")
-        async with _connect((place.address, place.port), self._client, "") as link:
+        async with _connect((endpoint.address, endpoint.port), self._client, "") as link:
             if self._identity.ledger.authority.host(link.certificate).key != host.key:
-                raise Untrusted(f"another member is at {place.address}")
+                raise Untrusted(f"another member is at {endpoint.address}")
             yield link
 
     async def accept(self, listener: socket.socket) -> None:
-        """Runs until it is cancelled."""
+        """Accept and serve connections until cancelled."""
         loop = asyncio.get_running_loop()
         while True:
             try:
@@ -156,12 +159,12 @@ class Endpoints:
             async with asyncio.timeout(SERVE_TIMEOUT):
                 transport, _ = await loop.connect_accepted_socket(lambda: protocol, sock, ssl=self._server)
                 writer = asyncio.StreamWriter(transport, protocol, reader, loop)
-                link = Link(reader, writer)
+                link = TlsConnection(reader, writer)
                 try:
                     await self._serve(link)
                 except Untrusted as error:
                     await link.send({"error": str(error)})
-                await reader.read(1)  # the client closes first, so that it has the whole reply
+                await reader.read(1)  # let the client close first, so that it gets the whole reply
         except ERRORS as error:
             log.debug("a TLS connection from another host has failed: %r", error)
         finally:
@@ -177,7 +180,8 @@ def _context(side: ssl._SSLMethod) -> ssl.SSLContext:
     return context
 
 
-def _present(context: ssl.SSLContext, der: bytes, signer: Signer) -> None:
+def _load_certificate(context: ssl.SSLContext, der: bytes, signer: Signer) -> None:
+    """Load the certificate and private key that `context` presents."""
     with open(os.memfd_create("certificate"), "wb", buffering=0) as file:  # `ssl` reads keys only from files
         file.write(certificates.pem(der) + signer.pem())
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -1,6 +1,8 @@
-"""How a router comes to have a certificate: from its file, as a founder, by a token, or by a cluster's conversion.
+"""The router's entry point to the secure cluster: obtains this host's certificate, and handles `appswitch trust`.
 
-`trust init` publishes the authority in a record. Each member that sees one enrolls, and keeps that authority.
+The certificate is loaded from the trust file, self-issued by the cluster's founder, requested with a join token, or
+requested during a *conversion* of an existing cluster. A conversion starts with `trust init`, which publishes the
+authority in a replicated record. Each member that sees such an offer enrolls, and then stays with that authority.
 """
 
 from __future__ import annotations
@@ -25,8 +27,8 @@ from appswitch.switch import trust_file
 from appswitch.switch.membership import FOUNDER, Membership
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.commands import Commands
-from appswitch.switch.router.secure.identity import Identity, load, new_keys, removed
-from appswitch.switch.router.secure.member import SecureMember, Surroundings
+from appswitch.switch.router.secure.identity import HostCredentials, load, new_keys, removal_message
+from appswitch.switch.router.secure.member import RouterInterface, SecureMember
 from appswitch.switch.trust_file import TrustState
 from appswitch.table.store import Table
 from appswitch.table.trust import AUTHORITY, PROBLEMS, UNREACHED
@@ -37,89 +39,93 @@ log = logging.getLogger("appswitch.router")
 
 #: Seconds between attempts to enroll.
 _RETRY_INTERVAL = 3.0
-_MAX_NAMED = 8
+_MAX_NAMES_LISTED = 8
 _NOT_SECURE = "this cluster is not secure: convert it with `appswitch trust init` and `appswitch trust enforce`"
 
 
 class Trust:
-    """`member` is None until this host has a certificate and a tunnel."""
+    """This host's security state. `member` is None until the host has a certificate and a tunnel."""
 
-    def __init__(self, settings: Membership, memory: str, table: Table, router: Surroundings) -> None:
-        self._settings, self._memory, self._table, self._router = settings, memory, table, router
+    def __init__(self, settings: Membership, membership_path: str, table: Table, router: RouterInterface) -> None:
+        self._settings, self._membership_path, self._table, self._router = settings, membership_path, table, router
         self.member: SecureMember | None = None
-        self._identity: Identity | None = None
+        self._identity: HostCredentials | None = None
         self._wildcard = ""
         self._problem: str | None = None
-        self._converting = asyncio.Lock()
+        self._conversion_lock = asyncio.Lock()
 
     @property
     def stage(self) -> int | None:
+        """The stage of the conversion (see trust/ledger.py), or None without a certificate."""
         return self.member.ledger.stage if self.member else None
 
     @property
     def enforced(self) -> SecureMember | None:
+        """The member if the cluster is fully secure, otherwise None."""
         return self.member if self.stage == ledger.ENFORCED else None
 
     def removal_error(self) -> str | None:
-        """Return the error for its requests if this host was removed from the cluster."""
-        return removed(self.member.identity) if self.member and not self.member.identity.is_member else None
+        """Return an error message if this host was removed from the cluster."""
+        return removal_message(self.member.identity) if self.member and not self.member.identity.is_member else None
 
     async def obtain(self, *, starting: bool) -> Ring | None:
-        """Load or get this host's certificate, if it is to have one. Returns the keys that an admin has sent.
+        """Load or request this host's certificate, if it should have one. Raises SwitchError on failure.
 
-        Raises SwitchError.
+        Return the cluster's key ring if an admin has sent it.
         """
         settings, ring = self._settings, None
         if settings.enrollment == FOUNDER:
-            self._identity = Identity.found(self._memory, self._keys(), settings.name)
+            self._identity = HostCredentials.create_authority(self._membership_path, self._host_keys(), settings.name)
             self._identity.ledger.add(ledger.advance(self._identity.require_admin("found"), ledger.ENFORCED))
             self._identity.save()
         elif settings.enrollment:
             token = token_text.decode(settings.enrollment)
             address, port = token.addresses[0]
             self._identity, ring = await enrollment.enroll(
-                self._memory, self._keys(), settings.name, (address, tunnel.port_beside(port)), token.pin,
+                self._membership_path, self._host_keys(), settings.name, (address, tunnel.port_beside(port)), token.pin,
                 {"token": token.secret},
             )  # fmt: skip
         else:
-            self._identity = load(self._memory, settings)
+            self._identity = load(self._membership_path, settings)
         if self._identity is not None and self._identity.host.name != settings.name:
             raise SwitchError(
                 f"this host is certified as {self._identity.host.name}: to rename it, run `appswitch leave`, and join "
                 "again with a token"
             )
         if starting and self._identity is not None and not self._identity.is_member:
-            raise SwitchError(removed(self._identity))
+            raise SwitchError(removal_message(self._identity))
         return ring
 
-    def _keys(self) -> TrustState:
-        """Those of an earlier attempt in this cluster, or new ones. Raises SwitchError if it cannot have a tunnel."""
+    def _host_keys(self) -> TrustState:
+        """Return the keys of an earlier attempt in this cluster, or new ones. Raises SwitchError if it cannot join."""
         if os.geteuid() != 0:
             raise SwitchError("a secure cluster needs root, to set up its WireGuard tunnel: start the switch with sudo")
         try:
             wireguard.check_tools()
         except wireguard.TunnelError as error:
             raise SwitchError(str(error)) from None
-        stored = trust_file.load(self._memory)
+        stored = trust_file.load(self._membership_path)
         if stored is not None and stored.label == self._settings.label:
             return stored
         if stored is not None and stored.authority_secret and stored.others:
             raise SwitchError(
-                f"{trust_file.path_beside(self._memory)} has the authority of the cluster {stored.label}, which would "
-                f"be lost: to return to that cluster, restore {self._memory}; otherwise run `appswitch leave --force`"
+                f"{trust_file.path_beside(self._membership_path)} has the authority of the cluster {stored.label}, which would "
+                f"be lost: to return to that cluster, restore {self._membership_path}; otherwise run `appswitch leave --force`"
             )
         return new_keys(self._settings.label)
 
     async def open(self, wildcard: str, *, wait: bool = True) -> None:
-        """Bring the tunnel up, if this host has a certificate. Raises SwitchError."""
+        """Bring the tunnel up, if this host has a certificate. Raises SwitchError on failure."""
         self._wildcard = wildcard
         if self._identity is not None and self.member is None:
-            member = SecureMember(self._identity, self._memory, self._settings.gossip_port, self._table, self._router)
+            member = SecureMember(
+                self._identity, self._membership_path, self._settings.gossip_port, self._table, self._router
+            )
             await member.open(wildcard, wait=wait)
             self.member = member
 
     async def watch(self) -> None:
-        """Enroll as soon as a member has begun to convert the cluster."""
+        """Wait until another member starts to convert the cluster, and then enroll."""
         loop, watcher, changed = asyncio.get_running_loop(), self._table.records.watch(AUTHORITY), asyncio.Event()
 
         def on_change() -> None:
@@ -139,26 +145,29 @@ class Trust:
             watcher.close()
 
     def _offers(self) -> list[tuple[str, bytes, tuple[str, int]]]:
-        found = []
+        """Return (host, hash of the authority's certificate, TLS address) for each admin that offers enrollment."""
+        offers = []
         for host, _, value in self._table.records.of_kind(AUTHORITY):
             match value:
                 case [bytes(pin), str(address), int(port), *_] if host and 0 < port < 1 << 16:
-                    found.append((host, pin, (address, port)))
-        return found
+                    offers.append((host, pin, (address, port)))
+        return offers
 
     async def _enroll(self) -> bool:
-        """Returns whether there was an admin to ask."""
-        async with self._converting:
+        """Try to enroll with an admin that offers it. Return whether there was one."""
+        async with self._conversion_lock:
             if self.member is not None or not (offers := self._offers()):
                 return False
             _, pin, admin = min(offers)
             try:
                 if self._identity is None:
                     proof, name = {"key": enrollment.proof_of(self._router.ring.secret)}, self._settings.name
-                    self._identity, _ = await enrollment.enroll(self._memory, self._keys(), name, admin, pin, proof)
+                    self._identity, _ = await enrollment.enroll(
+                        self._membership_path, self._host_keys(), name, admin, pin, proof
+                    )
                 await self.open(self._wildcard)
                 self._problem = None
-                self._router.trust_changed([])
+                self._router.on_trust_changed([])
             except SwitchError as error:
                 if str(error) != self._problem:
                     log.error("this host cannot enroll: %s", error)
@@ -167,10 +176,10 @@ class Trust:
             return True
 
     def publish(self) -> None:
-        """Keep this host's records current: what has failed, and during a conversion where to enroll."""
+        """Update this host's records: its problems, its unreachable members, and its offer during a conversion."""
         member, records = self.member, self._table.records
         problems = self._problems_of(member) if member else [self._problem] if self._problem else []
-        offer, unreached = None, member.unreached()[:_MAX_NAMED] if member else []
+        offer, unreached = None, member.unreached()[:_MAX_NAMES_LISTED] if member else []
         if member and member.identity.admin and member.ledger.stage < ledger.ENFORCED:
             port = tunnel.port_beside(self._settings.gossip_port)
             offer = [member.ledger.authority.pin, self._router.here.address, port]
@@ -180,26 +189,26 @@ class Trust:
                     records.put(kind, "", value)
 
     def _problems_of(self, member: SecureMember) -> list[str]:
-        found, name = [*member.problems.values()], self._settings.name
+        problems, name = [*member.problems.values()], self._settings.name
         if member.ledger.stage == ledger.ENCRYPTING:
-            found.append(
+            problems.append(
                 "the conversion to a secure cluster is not complete: run `appswitch trust enforce` on the admin"
             )
         if rivals := [host for host, pin, _ in self._offers() if pin != member.ledger.authority.pin]:
-            found.append(
+            problems.append(
                 f"{rivals[0]} has run `trust init` too, and has another authority: keep one of the two, and on the "
                 "hosts of the other run `appswitch leave --force`, then join again"
             )
         records = self._table.records.of_kind(UNREACHED)
         if callers := [host for host, _, names in records if host and isinstance(names, list) and name in names]:
-            found.append(
-                f"{', '.join(callers[:_MAX_NAMED])} cannot reach this host through the tunnel: in its firewall, open "
+            problems.append(
+                f"{', '.join(callers[:_MAX_NAMES_LISTED])} cannot reach this host through the tunnel: in its firewall, open "
                 f"TCP and UDP port {tunnel.port_beside(self._settings.gossip_port)}, and all input on {tunnel.DEVICES}"
             )
-        return found
+        return problems
 
     async def answer(self, message: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
-        """The reply to a client. `names`: of the members that have not left."""
+        """Handle a `ManageTrust` request and return the reply. `names` are the members that have not left."""
         try:
             request = validation.parse({**message, "op": ManageTrust.op})  # a released supervisor may omit `op`
             assert isinstance(request, ManageTrust)
@@ -209,45 +218,50 @@ class Trust:
             if self.member is None:
                 raise SwitchError(self._problem or _NOT_SECURE)
             if not self.member.identity.is_member:
-                raise SwitchError(removed(self.member.identity))
-            own = self._router.here.address, self._settings.gossip_port
+                raise SwitchError(removal_message(self.member.identity))
+            own_address = self._router.here.address, self._settings.gossip_port
             unenrolled = [name for name in names if name not in self.member.ledger.members]
             commands = Commands(self.member, self._settings.label, self._table.directory)
-            return {"ok": True, "result": await commands.answer(request, own, unenrolled)}
+            return {"ok": True, "result": await commands.answer(request, own_address, unenrolled)}
         except (SwitchError, Untrusted) as error:
             return {"ok": False, "error": str(error)}
 
     async def _init(self) -> None:
-        async with self._converting:
+        """Start the conversion for `trust init`: create the authority, with this host as its admin."""
+        async with self._conversion_lock:
             if self._identity is None:
                 if offers := self._offers():
                     raise SwitchError(f"{offers[0][0]} has begun to convert this cluster: see `appswitch trust` there")
-                identity = Identity.found(self._memory, self._keys(), self._settings.name)
+                identity = HostCredentials.create_authority(
+                    self._membership_path, self._host_keys(), self._settings.name
+                )
                 identity.save()
                 self._identity = identity
             self._identity.require_admin("convert the cluster, which has an authority already")
             await self.open(self._wildcard)
             self.publish()
 
-    # Requests that change another host
+    # Signatures of requests that change another host
 
     def sign(self, host: str, uid: int | None, request: Mapping[str, Any]) -> str | None:
-        """None if no signature is needed. Raises Untrusted if this host may not ask."""
+        """Sign a request for `host`, or return None if that is not needed. Raises Untrusted if this is no admin."""
         if (member := self.enforced) is None:
             return None
         admin = member.identity.require_admin("stop, drain or tag on other hosts")
-        return b64encode(admin.sign(signing.REQUEST, _summary(member.key_of(host), uid, request))).decode()
+        return b64encode(admin.sign(signing.REQUEST, _signed_payload(member.key_of(host), uid, request))).decode()
 
     def is_authorized(self, uid: int | None, request: Mapping[str, Any], signature: object) -> bool:
+        """Return whether an admin has signed this request for this host, or no signature is needed."""
         if (member := self.enforced) is None:
             return True
         try:
             raw = b64decode(str(signature))
         except ValueError:
             return False
-        summary = _summary(member.identity.host.key, uid, request)
-        return signing.is_signed(member.ledger.authority.key, signing.REQUEST, summary, raw)
+        payload = _signed_payload(member.identity.host.key, uid, request)
+        return signing.is_signed(member.ledger.authority.key, signing.REQUEST, payload, raw)
 
 
-def _summary(key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
+def _signed_payload(key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
+    """Return the bytes that a request's signature covers: the target host's key, the user and the request."""
     return json.dumps([key and key.hex(), uid, request], sort_keys=True).encode()
