@@ -88,9 +88,7 @@ def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
 
 
 def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, bytes]:
-    """Return the contents of the runtime's files by path. Raises SwitchError without runc, or if the switch is too
-    old.
-    """
+    """Return the runtime's file contents by path. Raises SwitchError if runc is missing or the switch is too old."""
     wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
     path, runc_option = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin", values.one("--runc")
     runc = shutil.which(runc_option or "runc", path=path) or shutil.which(runc_option or "crun", path=path)

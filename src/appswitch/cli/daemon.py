@@ -65,9 +65,9 @@ def _start(values: Values, run_dir: RunDir) -> str:
     """Start the switch, or upgrade the running one. Return a line for `systemctl status`."""
     config = collect(values, os.environ, os.geteuid())
     given = {setting.key: texts for setting, texts in config.given.items()}
-    digest, digest_file = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
+    digest, stamp_file = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
     unchanged = (
-        digest_file.exists() and digest_file.read_text() == digest
+        stamp_file.exists() and stamp_file.read_text() == digest
     )  # the file is missing if this command did not start the switch
     outdated = not unchanged and not _stop_if_unused(run_dir)
     if _run_appswitch(run_dir, "up", "--upgrade", *_up_options(run_dir)) != 0:
@@ -76,10 +76,10 @@ def _start(values: Values, run_dir: RunDir) -> str:
         warn(_OLD_SETTINGS_WARNING)
         return _OLD_SETTINGS_WARNING
     try:
-        storage.write_atomically(str(digest_file), digest.encode())
+        storage.write_atomically(str(stamp_file), digest.encode())
     except OSError as error:
         warn(
-            f"cannot write {digest_file} ({error.strerror}): the next restart will assume that the settings have changed"
+            f"cannot write {stamp_file} ({error.strerror}): the next restart will assume that the settings have changed"
         )
     return f"up in {run_dir}"
 

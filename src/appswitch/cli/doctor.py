@@ -88,10 +88,10 @@ It also checks the settings, the kernel, trap generators, permissions, disk spac
 addresses and ports.
 A problem stops something from working; a note is for your information.
 
-It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MAX_PROBED_MEMBERS} members by
-connecting to the gossip port and to one service's port, with a timeout of {network.PROBE_TIMEOUT} seconds. The member may
-count that as an unauthenticated connection. UDP between members is not tested. Run it on both hosts, because a
-firewall may block only one direction.
+It sends one query to each of the host's DNS servers. In a cluster it tests up to {network.MAX_PROBED_MEMBERS} members
+by connecting to the gossip port and to one service's port, with a timeout of {network.PROBE_TIMEOUT} seconds. The
+member may count that as an unauthenticated connection. UDP between members is not tested. Run it on both hosts,
+because a firewall may block only one direction.
 
 Exit code: 1 when there is a problem, else 0.
 JSON: [{{check, state: ok | note | problem, text, mend (the fix, or null)}}].""",

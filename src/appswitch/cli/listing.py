@@ -1,6 +1,4 @@
-"""Prints the listings of `services`, `ps` and `denials` as a table or JSON, and handles --filter, --wide and
---watch.
-"""
+"""Prints the listings of `services`, `ps` and `denials` as a table or JSON, with --filter, --wide and --watch."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""`appswitch logs`: prints the switch's log. It reads the files directly, so it works when the switch does not
-answer.
-"""
+"""`appswitch logs`: prints the switch's log. It reads the files directly, so the switch need not answer."""
 
 from __future__ import annotations
 
@@ -64,9 +62,7 @@ def _log_path(values: Values) -> str:
 
 
 def read_chunks(path: str) -> Iterator[bytes]:
-    """Yield the whole log, then on each step the complete lines added since. Follow rotation until the log is
-    removed.
-    """
+    """Yield the whole log, then the complete lines added since the last step. Follow rotation until it is removed."""
     data = b""
     with suppress(FileNotFoundError), open(f"{path}.old", "rb") as old:
         data = old.read()

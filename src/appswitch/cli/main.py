@@ -129,7 +129,8 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
             raise
         reason = f"{type(error).__name__}: {error}"
         return print_stderr(
-            f"`appswitch {command.name}` failed unexpectedly ({reason}): please report it, with what {_DEBUG_VARIABLE}=1 shows",
+            f"`appswitch {command.name}` failed unexpectedly ({reason}): please report it, "
+            f"with what {_DEBUG_VARIABLE}=1 shows",
             _failure_code(command.name),
         )
 
@@ -155,9 +156,7 @@ def _warn_of_unknown_variables(command: Command) -> None:
 
 
 def _fill_standard_descriptors() -> None:
-    """Open /dev/null, until exec, on any closed descriptor 0 to 2, so that output cannot go to a socket opened
-    later.
-    """
+    """Fill closed descriptors 0 to 2 with /dev/null until exec, so that no output goes to a socket opened later."""
     for fd in range(3):
         try:
             os.fstat(fd)

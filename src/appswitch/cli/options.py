@@ -37,7 +37,7 @@ class Command:
         # The exit code for an invalid command line.
         usage_exit_code: int = 2,
         mixed: bool = False,
-        starts_command: Callable[[list[str]], bool] = lambda takes_args: False,
+        starts_command: Callable[[list[str]], bool] = lambda args: False,
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
         self.details, self.takes_args, self.usage_exit_code, self.mixed = details, takes_args, usage_exit_code, mixed

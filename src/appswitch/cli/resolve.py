@@ -1,6 +1,4 @@
-"""`appswitch resolve`: shows where a connect() to a name would go, and which policy rule decides, without
-connecting.
-"""
+"""`appswitch resolve`: shows where a connect() to a name would go, and which policy rule decides that."""
 
 from __future__ import annotations
 

@@ -1,6 +1,4 @@
-"""`appswitch stop`: has the switch drain programs (no new connections) and terminate them, and waits until they
-exit.
-"""
+"""`appswitch stop`: drains programs (no new connections), has them terminated, and waits until they exit."""
 
 from __future__ import annotations
 

@@ -68,7 +68,8 @@ def main(values: Values) -> int:
     if settings.cluster is not None and settings.cluster.serf is not None and not settings.cluster.serf.keys:
         message += f" Serf's gossip is unencrypted: anyone who reaches port {settings.cluster.serf.port} can join."
     if missing_guards := [name for name, _ in settings.missing if FEATURES[name].guard]:
-        message += f" This kernel lacks features that confine hostile programs ({', '.join(missing_guards)}): see `appswitch status`."
+        names = ", ".join(missing_guards)
+        message += f" This kernel lacks features that confine hostile programs ({names}): see `appswitch status`."
     unserved_count = len(unserved_programs.running(run_dir))
     if remark := address_range.startup_note(
         settings.network,

@@ -24,9 +24,7 @@ _SCALARS = {str: "a string", int: "an integer", float: "a number", bool: "true o
 
 
 def parse(message: wire.Message) -> ControlRequest:
-    """Return the typed request, or raise SwitchError. Unknown keys are ignored, because newer commands may send
-    them.
-    """
+    """Return the typed request, or raise SwitchError. Ignore unknown keys, which newer commands may send."""
     op = message.get("op")
     if not isinstance(op, str) or op not in TYPES:
         raise SwitchError(f"{wire.UNKNOWN_REQUEST}: use the `appswitch` that started it")

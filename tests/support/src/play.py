@@ -24,7 +24,9 @@ def command(name: str) -> dict[str, Any]:
     for option in found.options:
         options[option.name] = {key: getattr(option, key) for key in ("many", "short", "optional", "choices")}
         options[option.name]["value"] = bool(option.metavar)
-    return {"options": options, "words": found.words, "wrong": found.wrong, "mixed": found.mixed}
+    # Released versions call these two attributes `words` and `wrong`.
+    words, wrong = (found.words, found.wrong) if hasattr(found, "words") else (found.takes_args, found.usage_exit_code)
+    return {"options": options, "words": words, "wrong": wrong, "mixed": found.mixed}
 
 
 def variables(settings: list[str]) -> list[str]:

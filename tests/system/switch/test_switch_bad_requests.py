@@ -71,12 +71,12 @@ import os, socket
 from appswitch.cli.main import main
 from appswitch.control import client, wire
 test = socket.socket(fileno=os.dup(0))
-def request(self, message, fds=(), real=client.Connection.request):
+def request(self, message, fds=(), real=client.ControlConnection.request):
     if message.op == "attach":
         wire.send(test, message.message(), fds)
         os.read(0, 1)
     return real(self, message, fds)
-client.Connection.request = request
+client.ControlConnection.request = request
 main()
 """
 

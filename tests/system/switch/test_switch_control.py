@@ -129,10 +129,10 @@ def test_too_many_at_once_are_told_to_come_again(desk: Desk, monkeypatch: pytest
 def test_one_user_cannot_take_all_places(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "CLIENTS_OF_USER", 1)
     me = os.geteuid()
-    monkeypatch.setattr(wire, "credentials", lambda _: (1, me + 1))
+    monkeypatch.setattr(wire, "peer_credentials", lambda _: (1, me + 1))
     with desk.client(), desk.client() as second:
         assert "too many requests" in wire.receive(second)["error"]
-        monkeypatch.setattr(wire, "credentials", lambda _: (1, me))
+        monkeypatch.setattr(wire, "peer_credentials", lambda _: (1, me))
         with desk.client() as third:
             wire.send(third, {"op": "x"})
             desk.loop.turn(0)

@@ -39,9 +39,8 @@ def main(values: Values) -> int:
     name, *args = values.args or [""]
     if name not in _SUBCOMMANDS:
         hint = f" (did you mean {_SYNONYMS[name]}?)" if name in _SYNONYMS else suggestion(name, _SUBCOMMANDS)
-        raise UsageError(
-            f"{f'unknown subcommand {name[:80]!r}{hint}' if name else 'missing subcommand'}: use {', '.join(_SUBCOMMANDS)}"
-        )
+        problem = f"unknown subcommand {name[:80]!r}{hint}" if name else "missing subcommand"
+        raise UsageError(f"{problem}: use {', '.join(_SUBCOMMANDS)}")
     subcommand = _SUBCOMMANDS[name]
     for option in sorted(
         {option for other in _SUBCOMMANDS.values() for option in other.options} - {*subcommand.options}

@@ -74,9 +74,7 @@ def export(values: Values, args: list[str]) -> int:
 
 
 def _earlier_export(plan: Plan, folder: Path) -> set[str]:
-    """Return the unit names of an earlier export. Raises SwitchError if they are from another file that still
-    exists.
-    """
+    """Return the unit names of an earlier export. Raises SwitchError if they are from another existing file."""
     files = {path.name: file for path in folder.glob(f"{plan.name}[-.]*") if (file := _exported_from(path, plan.name))}
     for name, file in sorted(files.items()):
         if file != plan.file and os.path.lexists(file):

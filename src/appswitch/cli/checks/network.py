@@ -61,7 +61,7 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
 def addresses(facts: HostFacts) -> Iterator[Finding]:
     """Check that the range of virtual IPs does not overlap a network of this host."""
     taken = address_range.host_networks()
-    network = free_range = address_range.first_free(taken)
+    network = unused = address_range.first_free(taken)
     if facts.status:
         network = IPv4Network(facts.status.get("range", DEFAULT_RANGE))
     elif facts.settings and SwitchSpec.network in facts.settings.given:
@@ -72,7 +72,7 @@ def addresses(facts: HostFacts) -> Iterator[Finding]:
         yield Finding(
             PROBLEM,
             f"names get addresses in {network}, where {overlap.interface} has {overlap.network}",
-            f"start the switch, on all hosts of a cluster, with --range {free_range if free_range != network else 'CIDR'}",
+            f"start the switch, on all hosts of a cluster, with --range {unused if unused != network else 'CIDR'}",
         )
     else:
         yield Finding(OK, f"names get addresses in {network}, which no network of this host uses")

@@ -155,9 +155,7 @@ def _test(values: Values, args: list[str]) -> int:
 
 
 def _read_policy(path: str) -> str:
-    """Read a policy from a file, or from standard input for `-`. Raises SwitchError if it is unreadable or too
-    large.
-    """
+    """Read a policy file (`-` is standard input). Raises SwitchError if it is unreadable or too large."""
     try:
         with open(0 if path == "-" else path, "rb", closefd=path != "-") as file:
             data = file.read(MAX_POLICY_SIZE + 1)

@@ -53,9 +53,7 @@ class Inventory:
         return policy._replace(owners=owner_review.with_current_addresses(policy.owners, self._claims))
 
     def losses(self, policy: Policy) -> list[Row]:
-        """Return the programs and gateways that claim a name, address, tag or role that the policy reserves for
-        others.
-        """
+        """Return the programs and gateways that claim a name, address, tag or role reserved for others."""
         parties = dict.fromkeys((*self.programs, *self._claims, *self._aliases))
         rows = [
             {"program": _label(party), "host": party.host, "reason": denial.rule}
