@@ -89,7 +89,7 @@ def first_suspicions(world: World, died: dict[str, float], *, silent: bool = Fal
                 return
         failed(self, probe, now)
 
-    with mock.patch.object(Prober, "_failed", noted):
+    with mock.patch.object(Prober, "_fail_probe", noted):
         yield found
 
 
@@ -327,7 +327,7 @@ def real() -> Iterator[None]:
     from appswitch.gossip import core, seal, wire
 
     with (
-        mock.patch.object(core, "KeyRing", seal.SealingKeys),
+        mock.patch.object(core, "SealingKeys", seal.SealingKeys),
         mock.patch.object(wire, "decode", getattr(wire.decode, "__wrapped__", wire.decode)),
         mock.patch.object(
             replica_wire, "read_message", getattr(replica_wire.read_message, "__wrapped__", replica_wire.read_message)

@@ -134,7 +134,7 @@ def change_time(rows: int, signed: bool) -> dict[str, float]:
     changes = [{_key(number % rows): b"%0120d" % number} for number in range(_CHANGES)]
     messages: list[bytes] = []
     making = _milliseconds(lambda: messages.extend(author.change(change).broadcasts[0] for change in changes))
-    taking = _milliseconds(lambda: list(map(reader.message, messages)))
+    taking = _milliseconds(lambda: list(map(reader.on_broadcast, messages)))
     assert reader.version("author") == author.version("author"), "a change was refused"
     return {report.making(rows): making / _CHANGES, report.taking(rows): taking / _CHANGES}
 

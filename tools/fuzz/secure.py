@@ -36,7 +36,7 @@ from appswitch.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, Untrusted
 _ADMIN, _ME, _A, _B, _NEW = (Signer(bytes([number]) * 32) for number in range(1, 6))
 _MEMBERS = {"me": _ME, "a": _A, "b": _B}
 _AUTHORITY = Authority.create(_ADMIN, "fuzz")
-_RING = Ring.founded(bytes(range(32)))
+_RING = Ring.initial(bytes(range(32)))
 _TOKEN, _EXPIRED = b"t" * 32, b"x" * 32
 _EPOCH = 1 << 32
 #: Between the parts of an input. Keys and signatures may contain any single byte.
@@ -190,7 +190,7 @@ def _history(name: str) -> tuple[list[bytes], dict[tuple[int, int], wire.Rows]]:
 
 def _signed_by_a(ours: Replica, data: bytes) -> Iterator[bytes]:
     """A change with the signature that "a" would make for it, and the same as a state."""
-    with suppress(wire.Malformed):
+    with suppress(wire.MalformedUpdate):
         kind, host, epoch, seq, part = wire.read_message(data)
         rows = {key: value for key, value in {**ours.last_rows(host), **dict(part)}.items() if value is not None}
         rows.pop(replica.SIGNATURE, None)
@@ -205,7 +205,7 @@ def signed_rows(data: bytes) -> None:
     ours.change({b"own": b"row"})
     for part in data.split(_BREAK)[:8]:
         for said in (part, *_signed_by_a(ours, part)):
-            for read in (ours.message, ours.merge):
+            for read in (ours.on_broadcast, ours.merge):
                 with suppress(replica.Malformed):
                     written = read(said).rows
                     assert written.keys() <= {"a", "b"}

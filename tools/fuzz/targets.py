@@ -249,10 +249,10 @@ def replica_news(data: bytes) -> None:
     ours = _replica()
     for part in data.split(b"\xc1"):  # which stands in no msgpack
         try:
-            effects = ours.message(part)
+            effects = ours.on_broadcast(part)
         except replica.Malformed:
             continue
-        assert all(len(key) <= replica_wire.KEY for rows_ in effects.rows.values() for key in rows_)
+        assert all(len(key) <= replica_wire.MAX_KEY for rows_ in effects.rows.values() for key in rows_)
     _merges_back(ours)
 
 
@@ -292,7 +292,7 @@ def table_rows(data: bytes) -> None:
         lambda: rows.programs(value),
         lambda: rows.ring(value),
     ):
-        with suppress(rows.Malformed):
+        with suppress(rows.MalformedRow):
             read()
 
 
@@ -424,7 +424,7 @@ def seeds(name: str) -> list[bytes]:
         sync_messages.Fetched(b"state"),
     ]
     conversation = [sync_messages.encode(word) for word in words]
-    keys = ring.Ring.founded(_KEY).add(bytes(16))
+    keys = ring.Ring.initial(_KEY).add(bytes(16))
     found: dict[str, list[bytes]] = {
         "gossip_message": messages,
         "gossip_datagram": [*messages, make_compound(messages), b"\x09" + _packed({"Algo": 0, "Buf": _SQUEEZED})],

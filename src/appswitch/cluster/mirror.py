@@ -1,7 +1,7 @@
-"""Between a host's table and its replica of all hosts: its own rows go out, the others' come in.
+"""Connects the local service table to the replica (replica.py): publishes this host's rows, and writes other hosts'.
 
-What comes in is written a batch at a time (`write`), so that neither the router's loop nor the table's writers wait
-for long, however much there is.
+Incoming rows are queued and written in batches (`write`), so that even a large update blocks neither the router's loop
+nor the table's other writers for long. Methods that return `list[bytes]` return the messages to broadcast.
 """
 
 from __future__ import annotations
@@ -32,9 +32,10 @@ _USERS_PREFIX = rows.record_key((USERS, ""))
 
 
 class LastSeen(NamedTuple):
-    """`names`: the names and virtual IPs of a host's programs; None if unknown. `standby`: see `STANDBY`.
+    """What was last known of a host that is gone.
 
-    `capabilities`: what its version supports; None if unknown.
+    `names` are its programs' names and virtual IPs, and `capabilities` the features of its version; each is None if
+    unknown. `standby` is whether it had a `STANDBY` record.
     """
 
     names: list[str] | None
@@ -43,35 +44,35 @@ class LastSeen(NamedTuple):
 
 
 class Mirror:
-    """`me` is this host's member name; `chance`: 32 random bits; `refused` is called for each row that is none.
+    """Keeps the table and the replica in step. `me` is this host's member name, and `random_bits` has 32 random bits.
 
-    `heard` is called with the cluster's keys as another host has them, `worn` with a key's name and how many packets
-    it has sealed by another host's count.
+    `on_malformed` is called for each invalid row, `on_ring` with another host's copy of the cluster's keys, and
+    `on_key_usage` with a key's name and another host's count of the packets that it has encrypted.
     """
 
     def __init__(
         self,
         table: Table,
         me: str,
-        chance: int,
-        refused: Callable[[], None],
-        heard: Callable[[Ring], None],
-        worn: Callable[[str, int], None] = lambda key, count: None,
+        random_bits: int,
+        on_malformed: Callable[[], None],
+        on_ring: Callable[[Ring], None],
+        on_key_usage: Callable[[str, int], None] = lambda key, count: None,
     ) -> None:
-        self._table, self._refused, self._heard, self._worn = table, refused, heard, worn
-        self._epoch = first_epoch(table.epoch(), chance)
+        self._table, self._on_malformed, self._on_ring, self._on_key_usage = table, on_malformed, on_ring, on_key_usage
+        self._epoch = first_epoch(table.epoch(), random_bits)
         table.set_epoch(self._epoch)
         table.set_own_name(me)
         self.me = me
         self.replica = Replica(me, self._epoch)
-        #: How many programs each other host says it has.
+        #: The number of programs that each other host reports.
         self.programs: dict[str, int] = {}
-        #: The cluster's keys as each host, this one included, has told that it has them; kept for one that is gone.
+        #: The key ring that each host has reported, including this one. It is kept after a host is gone.
         self.rings: dict[str, Ring] = {}
         self._pending: dict[str, dict[bytes, bytes | None]] = {}
-        # Hosts whose rows in the table are still those that a router before this one wrote.
+        # Hosts whose rows in the table were written by a previous router process.
         self._inherited = table.hosts()
-        #: Rows that the table had no room for, by host.
+        #: The keys of rows that did not fit into the table, by host.
         self._unwritten: dict[str, set[bytes]] = {}
         self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}
         self._only_kinds: Container[str] | None = None
@@ -87,55 +88,58 @@ class Mirror:
         for host in hosts:
             self._pending.setdefault(host, {}).update(self.replica.rows(host))
 
-    def _passes(self, key: bytes) -> bool:
+    def _is_exchanged(self, key: bytes) -> bool:
+        """Return whether a row is exchanged under the current restriction."""
         if self._only_kinds is None:
             return True
         name = rows.record_name(key)
         return name[0] in self._only_kinds if name else not rows.is_service(key)
 
-    # this host's rows ----------------------------------------------------------------------------------
+    # This host's rows
 
-    def compare(self) -> list[bytes]:
-        """Take up whatever has changed of this host; what everybody is to be told."""
-        services = (row for row in self._table.services() if rows.published(row))
+    def publish_all(self) -> list[bytes]:
+        """Compare all of this host's rows in the table with the replica, and publish the differences."""
+        services = (row for row in self._table.services() if rows.is_published(row))
         wanted = {rows.service_key(row): rows.service_value(row) for row in services}
         for vip, claims in self._table.claims_of_host("").items():
-            if told := _told_claims(claims):
-                wanted[rows.claims_key(vip)] = rows.claims_value(told)
+            if published := _published_claims(claims):
+                wanted[rows.claims_key(vip)] = rows.claims_value(published)
         wanted[rows.INFO] = self._info()
         wanted |= self._records("")
         if self.me in self.rings:
             wanted[rows.RING] = rows.ring_value(self.rings[self.me])
-        gone = dict.fromkeys(key for key in self.replica.rows(self.me) if key not in wanted and key != rows.WEAR)
+        gone = dict.fromkeys(key for key in self.replica.rows(self.me) if key not in wanted and key != rows.KEY_USAGE)
         return self._change(gone | wanted)
 
-    def changed(self, keys: Iterable[bytes]) -> list[bytes]:
-        """Take up what has changed under these keys of the table (`table.poke`); what everybody is to be told."""
+    def publish_changes(self, keys: Iterable[bytes]) -> list[bytes]:
+        """Publish the changes under these keys of the table (see `table.poke`)."""
         changes: dict[bytes, bytes | None] = {rows.INFO: self._info()}
         for key in keys:
             if len(key) == codec.KEY_SIZE and codec.host_of_key(key) == codec.OWN:
                 row = self._table.service(key)
-                told = rows.service_value(row) if row is not None and rows.published(row) else None
-                changes[_replicated(key)] = told
+                value = rows.service_value(row) if row is not None and rows.is_published(row) else None
+                changes[_replica_key(key)] = value
             elif key == poke.RECORDS:
                 changes |= dict.fromkeys(filter(rows.record_name, self.replica.rows(self.me))) | self._records("")
             elif len(key) == _VIP_SIZE:
-                claims = _told_claims(self._table.own_claims(key))
+                claims = _published_claims(self._table.own_claims(key))
                 changes[rows.claims_key(key)] = rows.claims_value(claims) if claims else None
         known = self.replica.rows(self.me)
         return self._change({k: v for k, v in changes.items() if v is not None or k in known})
 
     def _change(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
-        return self._take(self.replica.change({key: value for key, value in changes.items() if self._passes(key)}))
+        return self._apply_effects(
+            self.replica.change({key: value for key, value in changes.items() if self._is_exchanged(key)})
+        )
 
     def set_ring(self, ring: Ring) -> list[bytes]:
-        """This host has these keys in use; what everybody is to be told."""
+        """Publish the key ring that this host uses."""
         self.rings[self.me] = ring
-        return self._take(self.replica.change({rows.RING: rows.ring_value(ring)}))
+        return self._apply_effects(self.replica.change({rows.RING: rows.ring_value(ring)}))
 
-    def set_wear(self, key: str, count: int) -> list[bytes]:
-        """So many packets a key has sealed by this host's count; what everybody is to be told."""
-        return self._take(self.replica.change({rows.WEAR: rows.wear_value(key, count)}))
+    def set_key_usage(self, key: str, count: int) -> list[bytes]:
+        """Publish this host's count of the packets that a key has encrypted."""
+        return self._apply_effects(self.replica.change({rows.KEY_USAGE: rows.key_usage_value(key, count)}))
 
     def _records(self, host: str) -> dict[bytes, bytes]:
         return {rows.record_key(name): value for name, value in self._table.records.of_host(host).items()}
@@ -143,38 +147,38 @@ class Mirror:
     def _info(self) -> bytes:
         return rows.info_value(self._table.program_count(), self._table.relay("") if self._only_kinds is None else None)
 
-    # the others' -----------------------------------------------------------------------------------------
+    # Other hosts' rows
 
-    def message(self, payload: bytes) -> list[bytes]:
-        """A broadcast has come; what to pass on. replica.Malformed when it is none."""
-        return self._take(self.replica.message(payload))
+    def on_broadcast(self, payload: bytes) -> list[bytes]:
+        """Handle a broadcast. Raises MalformedUpdate if it is invalid."""
+        return self._apply_effects(self.replica.on_broadcast(payload))
 
     def merge(self, states: bytes) -> list[bytes]:
-        """Somebody's states have come. replica.Malformed when they are none."""
-        return self._take(self.replica.merge(states))
+        """Merge the host states that a peer sent. Raises MalformedUpdate if they are invalid."""
+        return self._apply_effects(self.replica.merge(states))
 
-    def told(self, versions: Mapping[str, bytes]) -> list[bytes]:
-        """Somebody has these versions. replica.Malformed when they are none."""
-        return self._take(self.replica.told(versions))
+    def on_peer_versions(self, versions: Mapping[str, bytes]) -> list[bytes]:
+        """Note the versions that a peer has. Raises MalformedUpdate if they are invalid."""
+        return self._apply_effects(self.replica.on_peer_versions(versions))
 
     def alive(self, host: str) -> None:
-        self._take(self.replica.alive(host))
+        self._apply_effects(self.replica.alive(host))
 
     def gone(self, host: str) -> None:
-        """It has left, or was declared dead: its rows go."""
-        self._take(self.replica.gone(host))
+        """Remove the rows of a host that has left or was declared dead."""
+        self._apply_effects(self.replica.gone(host))
         if host in self._inherited:
-            self._adopt(host)
+            self._replace_inherited(host)
 
     def last_seen(self, host: str) -> LastSeen:
-        """Of a host that has failed or left, whose rows are no longer in the table."""
+        """Return what is known of a host that has failed or left, and whose rows are no longer in the table."""
         version, known = self.replica.version(host), self.replica.last_rows(host)
         if not known:
             return LastSeen(None, standby=False)
         if self._last_seen.get(host, (None,))[0] != version:
             names = set()
             for key in filter(rows.vip_of_claims, known):
-                with suppress(rows.Malformed):
+                with suppress(rows.MalformedRow):
                     for claim in rows.claims(host, key, known[key]):
                         names |= {unpack(claim.vip), claim.name or unpack(claim.vip)}
             standby = rows.record_key((STANDBY, "")) in known
@@ -182,35 +186,36 @@ class Mirror:
         return self._last_seen[host][1]
 
     def forget_all_but(self, hosts: Container[str]) -> None:
-        """There are these members only, dead ones included."""
+        """Forget every host except these, which must include the dead members that the gossip remembers."""
         self.replica.forget_all_but(hosts)
         for known in (self.rings, self.programs, self._last_seen):
             for host in [host for host in known if host not in hosts]:
                 del known[host]
 
-    def disinherit(self) -> None:
-        """The rows of hosts that have not been heard of since the start go."""
+    def drop_inherited(self) -> None:
+        """Remove the previous router's rows of hosts that have sent nothing since this router started."""
         for host in list(self._inherited):
-            self._adopt(host)
+            self._replace_inherited(host)
 
-    def _take(self, effects: Effects) -> list[bytes]:
+    def _apply_effects(self, effects: Effects) -> list[bytes]:
+        """Queue the replica's row changes for `write`, save a new epoch, and return the broadcasts."""
         for host, changes in effects.rows.items():
             self._pending.setdefault(host, {}).update(changes)
         for host in [host for host in self._inherited if self.replica.known(host)]:
-            self._adopt(host)
+            self._replace_inherited(host)
         if self.replica.epoch != self._epoch:
             self._epoch = self.replica.epoch
             self._table.set_epoch(self._epoch)
         return effects.broadcasts
 
-    def _adopt(self, host: str) -> None:
-        """Have exactly the replica's rows of this host, and none that a router before this one wrote."""
+    def _replace_inherited(self, host: str) -> None:
+        """Queue the changes that replace a previous router's rows of this host with the replica's."""
         self._inherited.discard(host)
         known = self.replica.rows(host)
-        there = {_replicated(key) for key in self._table.host_keys(host)}
-        there |= {rows.claims_key(vip) for vip in self._table.vips_of_host(host)}
-        there |= {rows.INFO, *self._records(host)}
-        self._pending.setdefault(host, {}).update(dict.fromkeys(there - known.keys()) | known)
+        in_table = {_replica_key(key) for key in self._table.host_keys(host)}
+        in_table |= {rows.claims_key(vip) for vip in self._table.vips_of_host(host)}
+        in_table |= {rows.INFO, *self._records(host)}
+        self._pending.setdefault(host, {}).update(dict.fromkeys(in_table - known.keys()) | known)
 
     @property
     def is_written(self) -> bool:
@@ -237,22 +242,23 @@ class Mirror:
         if changes:
             self._pending.setdefault(host, {}).update(changes)
 
-    def _is_at(self, host: str, address: str) -> bool:
-        """In a secure cluster, a host can send others only to its own address in the tunnel."""
+    def _may_advertise(self, host: str, address: str) -> bool:
+        """Return whether a host may advertise this address. In a secure cluster, it must be its own tunnel address."""
         trust = self._table.trust
         return trust.authority() is None or trust.host_at(address) == host
 
     def _check_address(self, host: str, address: str) -> None:
-        if not self._is_at(host, address):
-            raise rows.Malformed(f"{address} is not its address in the tunnel")
+        if not self._may_advertise(host, address):
+            raise rows.MalformedRow(f"{address} is not its address in the tunnel")
 
     def _is_owned(self, host: str, refusal: str | None) -> bool:
+        """Return whether the owners accept a row, and log the refusal if they do not."""
         if refusal is not None:
             log.warning("ignoring a row of host %s: %r", host, refusal)
         return refusal is None
 
     def write(self) -> bool:
-        """Write a batch of others' rows; True when there is more."""
+        """Write one batch of other hosts' rows. Return whether more are queued."""
         if not self.follow_owners():
             return False
         host = next(iter(self._pending))
@@ -261,7 +267,7 @@ class Mirror:
         if not pending:
             del self._pending[host]
         try:
-            self._write_batch(host, [(key, value if self._passes(key) else None) for key, value in batch])
+            self._write_batch(host, [(key, value if self._is_exchanged(key) else None) for key, value in batch])
         except OSError as error:
             self._postpone(host, (key for key, _ in batch), error)
         return bool(self._pending)
@@ -273,11 +279,12 @@ class Mirror:
     def _write_batch(self, host: str, batch: list[tuple[bytes, bytes | None]]) -> None:
         services: dict[bytes, Service | None] = {}
         claims: dict[bytes, list[Claim]] = {}
-        for key, value in sorted(batch, key=lambda item: not item[0].startswith(_USERS_PREFIX)):  # owners go by them
+        # User records first: owner checks need them.
+        for key, value in sorted(batch, key=lambda item: not item[0].startswith(_USERS_PREFIX)):
             try:
-                self._sort(host, key, value, services, claims)
-            except rows.Malformed as error:
-                self._refused()
+                self._apply_row(host, key, value, services, claims)
+            except rows.MalformedRow as error:
+                self._on_malformed()
                 log.warning("rejected a row of host %s: %s", host, error)
             except OSError as error:  # a large record must not hold up the other rows
                 self._postpone(host, [key], error)
@@ -286,9 +293,9 @@ class Mirror:
         if claims:
             self._table.apply_host_claims(host, claims)
             for vip in claims:
-                self._warn(vip)
+                self._warn_of_lost_claims(vip)
 
-    def _sort(
+    def _apply_row(
         self,
         host: str,
         key: bytes,
@@ -296,9 +303,10 @@ class Mirror:
         services: dict[bytes, Service | None],
         claims: dict[bytes, list[Claim]],
     ) -> None:
+        """Validate one row. Add a service or claims to the batch, and apply any other kind immediately."""
         if rows.is_service(key):
             table_key = codec.service_key(rows.service_of_key(host, key))
-            services[table_key] = None  # also when it is malformed: what was there is no more
+            services[table_key] = None  # remove the old row even if the new one is malformed
             if value is not None:
                 row = rows.service(host, key, value)
                 self._check_address(host, row.real[0])
@@ -306,24 +314,24 @@ class Mirror:
         elif (vip := rows.vip_of_claims(key)) is not None:
             claims[vip] = []
             if value is not None:
-                found = rows.claims(host, key, value)
-                claims[vip] = [claim for claim in found if self._is_owned(host, self._check.claim(claim))]
+                parsed = rows.claims(host, key, value)
+                claims[vip] = [claim for claim in parsed if self._is_owned(host, self._check.claim(claim))]
         elif key == rows.INFO:
             if value is not None:
                 self.programs[host] = rows.programs(value)
-            place = None if value is None or self._only_kinds is not None else rows.relay(value)
-            if place is not None and not self._is_at(host, place.address[0]):
-                place = None
-            if place != self._table.relay(host):
-                self._table.set_relay(host, place)
+            relay = None if value is None or self._only_kinds is not None else rows.relay(value)
+            if relay is not None and not self._may_advertise(host, relay.address[0]):
+                relay = None
+            if relay != self._table.relay(host):
+                self._table.set_relay(host, relay)
         elif key == rows.RING and value is not None:
             self.rings[host] = rows.ring(value)
-            self._heard(self.rings[host])
-        elif key == rows.WEAR and value is not None:
-            self._worn(*rows.wear(value))
+            self._on_ring(self.rings[host])
+        elif key == rows.KEY_USAGE and value is not None:
+            self._on_key_usage(*rows.key_usage(value))
         elif (name := rows.record_name(key)) is not None:
             self._write_record(host, name, value)
-        # else of a later version
+        # Any other key is from a later version, and is ignored.
 
     def _write_record(self, host: str, name: Name, value: bytes | None) -> None:
         checked = None
@@ -336,11 +344,11 @@ class Mirror:
         finally:
             has_changed = self._table.records.apply(host, {name: checked})
             if has_changed and name[0] == USERS and self._check.owners:
-                self._queue(host, ownership.claiming(self.replica.rows(host)))
+                self._queue(host, ownership.subject_to_owners(self.replica.rows(host)))
 
-    def _warn(self, vip: bytes) -> None:
-        """A claim of this host's that does not hold is worth a line: its programs are not reached by others."""
-        if own := _told_claims(self._table.own_claims(vip)):
+    def _warn_of_lost_claims(self, vip: bytes) -> None:
+        """Log each local claim to this virtual IP that lost to another host's, because its programs are unreachable."""
+        if own := _published_claims(self._table.own_claims(vip)):
             admitted = self._table.claims(vip)
             held = {(claim.name, claim.uid) for claim in admitted if not claim.host}
             holder = next((claim for claim in admitted if claim.host), None)
@@ -359,16 +367,16 @@ class Mirror:
 
 def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:
     announcement = known.get(rows.record_key((USERS, CAPABILITIES)))
-    with suppress(rows.Malformed):
+    with suppress(rows.MalformedRow):
         return sorted(capabilities.of_host(None if announcement is None else rows.record_value(announcement)))
     return []
 
 
-def _replicated(key: bytes) -> bytes:
-    """The replica's key of a service's key in the table."""
+def _replica_key(key: bytes) -> bytes:
+    """Convert a service's key in the table to its key in the replica."""
     return rows.service_key_of(key[:19], key[27:])
 
 
-def _told_claims(claims: Iterable[Claim]) -> list[Claim]:
-    """Without those of link-local clients, which nobody can reach."""
+def _published_claims(claims: Iterable[Claim]) -> list[Claim]:
+    """Return the claims to publish: all but those of unnamed link-local clients, which no other host can reach."""
     return [claim for claim in claims if claim.name is not None or not claim.vip.startswith(_LINK_LOCAL)]

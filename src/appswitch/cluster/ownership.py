@@ -1,4 +1,8 @@
-"""Which of another host's rows the policy's owners let this host use. Pure."""
+"""Checks other hosts' rows against the policy's owners, which reserve names, addresses and tags for certain parties.
+Pure.
+
+mirror.py ignores the rows that fail, so that a host cannot impersonate a service that it does not own.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from appswitch.table import gateways, sandboxes
 
 
 class RowCheck:
-    """`claimant` gives the party of a host and user ID. Each method returns why a row is refused, or None."""
+    """Each method returns why a row is refused, or None. `claimant` returns the party for a host and user ID."""
 
     def __init__(self, owners: Owners, claimant: Callable[[str, int], Party]) -> None:
         self.owners, self._claimant = owners, claimant
@@ -36,10 +40,10 @@ class RowCheck:
             match value:
                 case [str() | None as name, bytes(vip), int(uid), *_] if len(vip) == 16:
                     return self._refusal(host, uid, {"name": name, "address": vip})
-        if kind == sandboxes.KIND and (found := Sandbox.from_record(host, value)) is not None:
-            routed = [pack(each.address) for each in found.attachments if each.routed]
-            claimed = {"name": found.name, "address": found.vip, "tags": found.tags}
-            return self._refusal(host, 0, claimed, found.aliases, routed)
+        if kind == sandboxes.KIND and (sandbox := Sandbox.from_record(host, value)) is not None:
+            routed = [pack(each.address) for each in sandbox.attachments if each.routed]
+            claimed = {"name": sandbox.name, "address": sandbox.vip, "tags": sandbox.tags}
+            return self._refusal(host, 0, claimed, sandbox.aliases, routed)
         return None
 
     def _refusal(
@@ -54,27 +58,29 @@ class RowCheck:
         return denial.rule if denial else None
 
 
-def claiming(known: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Of a host's rows, those that owners can concern."""
-    return {key: value for key, value in known.items() if _is_claiming(key)}
+def subject_to_owners(host_rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
+    """Return those of a host's rows that owners apply to."""
+    return {key: value for key, value in host_rows.items() if _is_subject_to_owners(key)}
 
 
-def affected(known: Mapping[bytes, bytes], before: Owners, after: Owners) -> dict[bytes, bytes]:
-    """Of a host's rows, those whose verdict may differ between two states of the owners."""
+def affected(host_rows: Mapping[bytes, bytes], before: Owners, after: Owners) -> dict[bytes, bytes]:
+    """Return those of a host's rows whose verdict may differ between two states of the owners."""
     if (before.entries, before.network) != (after.entries, after.network):
-        return claiming(known)
+        return subject_to_owners(host_rows)
     forms = list(_changed_addresses(before, after))
-    return claiming({key: value for key, value in known.items() if any(each in key or each in value for each in forms)})
+    return subject_to_owners(
+        {key: value for key, value in host_rows.items() if any(each in key or each in value for each in forms)}
+    )
 
 
 def _changed_addresses(before: Owners, after: Owners) -> Iterator[bytes]:
-    """Rows contain an address either packed or as text."""
+    """Yield each address whose holder changed, both packed and as text, because rows contain either form."""
     for address in before.held.keys() | after.held.keys():
         if before.held.get(address) != after.held.get(address):
             yield from (address, unpack(address).encode())
 
 
-def _is_claiming(key: bytes) -> bool:
+def _is_subject_to_owners(key: bytes) -> bool:
     if name := rows.record_name(key):
         return name[0] in (gateways.GATEWAY, gateways.PUBLICATION, sandboxes.KIND)
     return rows.is_service(key) or rows.vip_of_claims(key) is not None

@@ -1,9 +1,9 @@
-"""When to ask whom for rows that are missing, and who is to be heard when members come back. No I/O, no clock.
+"""Decides when to fetch missed rows of other hosts, and from whom. No I/O, no clock.
 
-Rows that others are known to have are fetched after a moment, in which the news may still come: from their authors,
-and by turns from another member, which may know as much. A member that is new tells its rows itself. If nothing has
-come from one in a while, what it knows is compared with what is known here: with few of them, however many came back
-together, for those have heard of each other.
+Rows that are known to be missing are fetched after a short delay, in which their broadcast may still arrive. Attempts
+alternate between the rows' authors and a random member, which may have them too. A member that joins broadcasts its own
+rows. If none arrive for a while, we compare states with it. Only a few such members are asked, however many returned
+together, because they already have each other's rows.
 """
 
 from __future__ import annotations
@@ -15,81 +15,88 @@ from dataclasses import dataclass, field
 
 from appswitch.cluster.replica import Replica
 
-#: Seconds until what is missing is fetched, and the most that this grows to.
-FETCH, FETCH_MOST = 0.2, 5.0
-#: Seconds until a member that came is asked if it has told nothing.
-GREET = 1.0
-#: Members asked at a time, and hosts whose rows are asked for at a time.
-ASKED, WANTED = 4, 256
+#: The initial and the maximum delay before missing rows are fetched, in seconds.
+FETCH_DELAY, MAX_FETCH_DELAY = 0.2, 5.0
+#: Seconds after a join until we compare states with a member that has sent nothing.
+JOIN_DELAY = 1.0
+#: The maximum number of members to ask at a time, and of hosts whose rows one fetch requests.
+MAX_PEERS, MAX_WANTED = 4, 256
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
-    """Fetch from `whom` what is later than these versions; if there are none, compare all with it."""
+class RepairRequest:
+    """A request to `member` for the rows that are newer than `wanted`, or for a full comparison if that is empty."""
 
-    whom: str
+    member: str
     wanted: dict[str, bytes] = field(default_factory=dict)
 
 
 class Repair:
-    """One host's. `others`: names of the members that live, without it. Times are seconds of any clock."""
+    """One host's repair schedule. `others` returns the other live members' names. Times are seconds of any clock."""
 
     def __init__(self, replica: Replica, rng: random.Random, others: Callable[[], Sequence[str]]) -> None:
         self._replica, self._rng, self._others = replica, rng, others
-        self._silent: dict[str, tuple[int, int]] = {}  # what was known of them when they came
-        self._greet_at = self._fetch_at = math.inf
-        self._pause = FETCH
-        self._turn = self._left = 0
+        self._silent: dict[str, tuple[int, int]] = {}  # their versions when they joined
+        self._compare_at = self._fetch_at = math.inf
+        self._delay = FETCH_DELAY
+        self._attempt = self._last_behind = 0
 
     def joined(self, host: str, now: float) -> None:
-        """A member has come, or come back."""
+        """Note that a member has joined or returned."""
         self._silent[host] = self._replica.version(host)
-        if self._greet_at == math.inf:
-            self._greet_at = now + GREET * self._rng.uniform(0.5, 1.0)
+        if self._compare_at == math.inf:
+            self._compare_at = now + JOIN_DELAY * self._rng.uniform(0.5, 1.0)
 
     def gone(self, host: str) -> None:
         self._silent.pop(host, None)
 
-    def look(self, now: float) -> None:
-        """Something has come in: is anything missing?"""
+    def check(self, now: float) -> None:
+        """Schedule a fetch if rows are missing. Call this after each received update."""
         if self._fetch_at == math.inf and self._replica.behind():
-            self._fetch_at = now + self._pause * self._rng.uniform(0.5, 1.0)
+            self._fetch_at = now + self._delay * self._rng.uniform(0.5, 1.0)
 
     def due(self) -> float:
-        """When `tick` has something to do."""
-        return min(self._greet_at, self._fetch_at)
+        """Return the time at which `tick` must be called next."""
+        return min(self._compare_at, self._fetch_at)
 
-    def tick(self, now: float) -> list[Ask]:
-        """Whom to ask now."""
-        asks: list[Ask] = []
-        if now >= self._greet_at:
-            self._greet_at = math.inf
+    def tick(self, now: float) -> list[RepairRequest]:
+        """Return the requests to send now."""
+        requests: list[RepairRequest] = []
+        if now >= self._compare_at:
+            self._compare_at = math.inf
             silent = [host for host, version in self._silent.items() if self._replica.version(host) == version]
             self._silent.clear()
-            asks += [Ask(host) for host in self._some(silent)]
+            requests += [RepairRequest(host) for host in self._sample(silent)]
         if now >= self._fetch_at:
             self._fetch_at = math.inf
             behind = self._replica.behind()
-            if len(behind) < self._left:  # it goes on well
-                self._pause, self._turn = FETCH, 0
-            self._left = len(behind)
+            if len(behind) < self._last_behind:  # progress: reset the backoff
+                self._delay, self._attempt = FETCH_DELAY, 0
+            self._last_behind = len(behind)
             if behind:
-                asks += self._fetches(behind)
-                self._turn += 1
-                self._pause = min(2 * self._pause, FETCH_MOST)
-                self.look(now)
+                requests += self._fetches(behind)
+                self._attempt += 1
+                self._delay = min(2 * self._delay, MAX_FETCH_DELAY)
+                self.check(now)
             else:
-                self._pause, self._turn = FETCH, 0
-        return asks
+                self._delay, self._attempt = FETCH_DELAY, 0
+        return requests
 
-    def _fetches(self, behind: Sequence[str]) -> list[Ask]:
-        """From the authors at first if there are few of them, from another at first if there are many."""
+    def _fetches(self, behind: Sequence[str]) -> list[RepairRequest]:
+        """Alternate between the authors and a random member. Start with the authors if only a few hosts are behind."""
         others = self._others()
-        if others and (len(behind) > ASKED) != (self._turn % 2 == 1):
-            return [Ask(self._rng.choice(others), {host: self._replica.packed(host) for host in behind[:WANTED]})]
-        # One that has told nothing of use may not know that it has lived before: a comparison tells it.
-        futile = self._turn > 1
-        return [Ask(host, {} if futile else {host: self._replica.packed(host)}) for host in self._some(behind)]
+        if others and (len(behind) > MAX_PEERS) != (self._attempt % 2 == 1):
+            return [
+                RepairRequest(
+                    self._rng.choice(others), {host: self._replica.packed_version(host) for host in behind[:MAX_WANTED]}
+                )
+            ]
+        # If fetches do not help, the author may be unaware of its earlier epoch. A comparison reveals that to it.
+        futile = self._attempt > 1
+        return [
+            RepairRequest(host, {} if futile else {host: self._replica.packed_version(host)})
+            for host in self._sample(behind)
+        ]
 
-    def _some(self, hosts: Sequence[str]) -> list[str]:
-        return self._rng.sample(hosts, min(ASKED, len(hosts)))
+    def _sample(self, hosts: Sequence[str]) -> list[str]:
+        return self._rng.sample(hosts, min(MAX_PEERS, len(hosts)))

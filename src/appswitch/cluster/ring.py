@@ -1,9 +1,9 @@
-"""A cluster's keys, which every host has alike: the primary seals, all open. Pure: values in, values out.
+"""The cluster's key ring, which all hosts share: the primary key encrypts, and all keys decrypt. Immutable and pure.
 
-A ring is changed on any host and spreads as a whole. Each key, and the choice of the primary, carries a stamp larger
-than all that its host knew when it was changed; two rings are merged by taking the later of each, so that all hosts
-come to the same ring in whatever order they hear of changes. A key that was removed stays as a name without its
-secret, lest a host that was away bring it back.
+Any host can change the ring, and it is replicated as a whole. Each key, and the choice of the primary, has a logical
+timestamp ("stamp") larger than all that the changing host knew. Merging takes the later of each, so all hosts converge
+in whatever order changes arrive. A removed key stays as a tombstone, a name without a secret, so that a host that was
+away cannot bring it back.
 """
 
 from __future__ import annotations
@@ -16,36 +16,36 @@ from typing import Any
 
 from appswitch.cluster.keys import SIZES, derive
 
-#: Keys at a time, and removed ones that are remembered.
-MOST, REMOVED = 8, 32
-_NAMED = b"appswitch key name 1"
+#: The maximum number of installed keys, and of tombstones.
+MAX_KEYS, MAX_REMOVED = 8, 32
+_NAME_PURPOSE = b"appswitch key name 1"
 _NAME_SIZE = 6
-_STAMP_MOST = 1 << 62
+_MAX_STAMP = 1 << 62
 
 
 class KeyRefused(ValueError):
-    """A change of the ring that cannot be made; one sentence."""
+    """A key or a change of the ring is invalid. The message is for the user."""
 
 
 def name_of(secret: bytes) -> str:
-    """What a key is called in public: 12 hex digits, from which nothing of it can be learned."""
-    return derive(secret, _NAMED)[:_NAME_SIZE].hex()
+    """Return a key's public name: 12 hex digits that reveal nothing about the secret."""
+    return derive(secret, _NAME_PURPOSE)[:_NAME_SIZE].hex()
 
 
 def parse(text: str) -> bytes:
-    """A key from its base64 text. KeyRefused; the sentence does not repeat it."""
+    """Decode a key from base64. Raises KeyRefused, with a message that does not include the text."""
     try:
-        found = base64.b64decode(text.strip(), validate=True)
+        decoded = base64.b64decode(text.strip(), validate=True)
     except (ValueError, binascii.Error):
-        found = b""
-    if len(found) not in SIZES:
+        decoded = b""
+    if len(decoded) not in SIZES:
         raise KeyRefused("a key is 16, 24 or 32 bytes in base64, such as `head -c 32 /dev/urandom | base64` prints")
-    return found
+    return decoded
 
 
 @dataclass(frozen=True, slots=True)
-class Key:
-    """`secret` None: it was removed."""
+class RingEntry:
+    """One key of the ring. `secret` is None if the key was removed."""
 
     stamp: int
     secret: bytes | None = field(repr=False)
@@ -57,69 +57,69 @@ class Key:
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """`known`: keys by their names; `primary`: the name of the one that seals, chosen at `stamp`; it is there."""
+    """The keys by name (`known`), and the name of the installed key that encrypts (`primary`), chosen at `stamp`."""
 
-    known: Mapping[str, Key]
+    known: Mapping[str, RingEntry]
     primary: str
     stamp: int
 
     @classmethod
-    def founded(cls, secret: bytes) -> Ring:
-        """Of a new cluster, or of a host that knows no more than a token; any other ring is later."""
+    def initial(cls, secret: bytes) -> Ring:
+        """Return the ring of a new cluster, or of a host that has only a token. Any other ring supersedes it."""
         name = name_of(secret)
-        return cls({name: Key(0, secret)}, name, 0)
+        return cls({name: RingEntry(0, secret)}, name, 0)
 
     @property
     def names(self) -> list[str]:
-        """The keys that are there, the primary first, then the latest first."""
-        there = [name for name, key in self.known.items() if key.secret is not None and name != self.primary]
-        return [self.primary, *sorted(there, key=lambda name: (-self.known[name].stamp, name))]
+        """The names of the installed keys: the primary, then the others from newest to oldest."""
+        installed = [name for name, key in self.known.items() if key.secret is not None and name != self.primary]
+        return [self.primary, *sorted(installed, key=lambda name: (-self.known[name].stamp, name))]
 
     @property
     def secrets(self) -> list[bytes]:
-        """In the order of `names`."""
+        """The secrets, in the order of `names`."""
         return [secret for name in self.names if (secret := self.known[name].secret) is not None]
 
     @property
     def secret(self) -> bytes:
-        """The primary."""
+        """The primary key's secret."""
         return self.secrets[0]
 
     def has(self, name: str) -> bool:
-        """Is there a key of this name?"""
+        """Return whether a key of this name is installed."""
         key = self.known.get(name)
         return key is not None and key.secret is not None
 
     @property
-    def later(self) -> str | None:
-        """The latest of the keys that were added after the primary."""
-        there = [name for name in self.names if self.known[name].stamp > self.known[self.primary].stamp]
-        return there[0] if there else None
+    def newer_than_primary(self) -> str | None:
+        """The name of the newest key that was added after the primary, if any."""
+        installed = [name for name in self.names if self.known[name].stamp > self.known[self.primary].stamp]
+        return installed[0] if installed else None
 
-    # changes -------------------------------------------------------------------------------------------
+    # Changes
 
     def add(self, secret: bytes) -> Ring:
-        """With one more key. KeyRefused when there are too many."""
+        """Return the ring with this key added. Raises KeyRefused if there are too many."""
         if self.has(name_of(secret)):
             return self
-        if len(self.names) >= MOST:
-            raise KeyRefused(f"there are {MOST} keys already: remove one that is no longer used")
-        return self._with(name_of(secret), Key(self._next(), secret))
+        if len(self.names) >= MAX_KEYS:
+            raise KeyRefused(f"there are {MAX_KEYS} keys already: remove one that is no longer used")
+        return self._with(name_of(secret), RingEntry(self._next_stamp(), secret))
 
     def use(self, name: str) -> Ring:
-        """With another primary. KeyRefused when there is none of this name."""
+        """Return the ring with this key as the primary. Raises KeyRefused if it is unknown."""
         self._check(name)
-        return self if name == self.primary else Ring(self.known, name, self._next())
+        return self if name == self.primary else Ring(self.known, name, self._next_stamp())
 
     def remove(self, name: str) -> Ring:
-        """Without this key. KeyRefused for the primary, or when there is none of this name."""
+        """Return the ring without this key. Raises KeyRefused if it is the primary or unknown."""
         self._check(name)
         if name == self.primary:
             raise KeyRefused(f"key {name} is the primary key: make another one primary first, with `appswitch key use`")
-        return self._with(name, Key(self._next(), None))
+        return self._with(name, RingEntry(self._next_stamp(), None))
 
     def merge(self, other: Ring) -> Ring:
-        """What both know."""
+        """Return the ring that has the later change of each key, and the later choice of the primary."""
         chosen = max(self, other, key=lambda ring: (ring.stamp, ring.primary))
         known = dict(self.known)
         for name, key in other.known.items():
@@ -127,35 +127,37 @@ class Ring:
                 known[name] = key
         primary = known[chosen.primary]
         if primary.secret is None:
-            # Removed on one side while it was chosen on the other: the choice holds.
-            known[chosen.primary] = Key(primary.stamp + 1, chosen.secret)
+            # One side removed the key while the other made it primary. The choice as primary wins.
+            known[chosen.primary] = RingEntry(primary.stamp + 1, chosen.secret)
         return Ring(_bounded(known, chosen.primary), chosen.primary, chosen.stamp)
 
     def _check(self, name: str) -> None:
         if not self.has(name):
             raise KeyRefused(f"unknown key {name!r}: see `appswitch key list`")
 
-    def _next(self) -> int:
+    def _next_stamp(self) -> int:
         return 1 + max(self.stamp, *(key.stamp for key in self.known.values()))
 
-    def _with(self, name: str, key: Key) -> Ring:
+    def _with(self, name: str, key: RingEntry) -> Ring:
         return Ring(_bounded({**self.known, name: key}, self.primary), self.primary, self.stamp)
 
-    # as a document -------------------------------------------------------------------------------------
+    # Serialization
 
     def document(self) -> dict[str, Any]:
-        """As it is kept and told: {"keys": [[name, stamp, secret in hex | null], ...], "primary": [name, stamp]}."""
+        """Return the stored and replicated form: {"keys": [[name, stamp, hex secret | null], ...], "primary": [name,
+        stamp]}.
+        """
         keys = [[name, key.stamp, key.secret and key.secret.hex()] for name, key in sorted(self.known.items())]
         return {"keys": keys, "primary": [self.primary, self.stamp]}
 
     @classmethod
     def of(cls, document: Any) -> Ring:
-        """From such a document, which anybody may have written. ValueError when it is none."""
+        """Parse an untrusted `document`. Raises ValueError if it is invalid."""
         try:
             keys, (primary, stamp) = document["keys"], document["primary"]
-            if len(keys) > MOST + REMOVED:
+            if len(keys) > MAX_KEYS + MAX_REMOVED:
                 raise ValueError("too many keys")
-            known = {name: _key(name, at, secret) for name, at, secret in keys}
+            known = {name: _key(name, key_stamp, secret) for name, key_stamp, secret in keys}
             ring = cls(known, primary, _stamp(stamp))
             if not ring.has(primary):
                 raise ValueError("a ring without its primary")
@@ -164,31 +166,31 @@ class Ring:
         return ring
 
 
-def _key(name: object, stamp: object, secret: object) -> Key:
+def _key(name: object, stamp: object, secret: object) -> RingEntry:
     if not isinstance(name, str) or len(name) != 2 * _NAME_SIZE or set(name) - set("0123456789abcdef"):
         raise ValueError("not a key's name")
     if secret is None:
-        return Key(_stamp(stamp), None)
+        return RingEntry(_stamp(stamp), None)
     if not isinstance(secret, str) or len(secret) not in {2 * size for size in SIZES}:
         raise ValueError("not a key")
-    found = bytes.fromhex(secret)
-    if name_of(found) != name:
+    decoded = bytes.fromhex(secret)
+    if name_of(decoded) != name:
         raise ValueError("a key under another's name")
-    return Key(_stamp(stamp), found)
+    return RingEntry(_stamp(stamp), decoded)
 
 
 def _stamp(value: object) -> int:
-    if type(value) is not int or not 0 <= value < _STAMP_MOST:
+    if type(value) is not int or not 0 <= value < _MAX_STAMP:
         raise ValueError("not a stamp")
     return value
 
 
-def _bounded(known: Mapping[str, Key], primary: str) -> dict[str, Key]:
-    """Without the oldest where there are too many."""
+def _bounded(known: Mapping[str, RingEntry], primary: str) -> dict[str, RingEntry]:
+    """Drop the oldest keys and tombstones beyond their limits, but never the primary."""
 
-    def latest(names: Iterable[str], most: int) -> list[str]:
-        return sorted(names, key=lambda name: (name == primary, known[name].stamp, name), reverse=True)[:most]
+    def latest(names: Iterable[str], limit: int) -> list[str]:
+        return sorted(names, key=lambda name: (name == primary, known[name].stamp, name), reverse=True)[:limit]
 
-    there = latest((name for name, key in known.items() if key.secret is not None), MOST)
-    gone = latest((name for name, key in known.items() if key.secret is None), REMOVED)
-    return {name: known[name] for name in (*there, *gone)}
+    installed = latest((name for name, key in known.items() if key.secret is not None), MAX_KEYS)
+    removed = latest((name for name, key in known.items() if key.secret is None), MAX_REMOVED)
+    return {name: known[name] for name in (*installed, *removed)}

@@ -1,14 +1,13 @@
-"""What a host tells the others: its services, its claims and a word about itself, as keys and values of a replica.
+"""Encodes what a host replicates to the others as the keys and values of replica.py, and validates what they send.
 
-    s + virtual IP, protocol, port, instance    a service: the fields of its row that mean something elsewhere
-    c + virtual IP                              claims: [[name, user, derived, open, stamp], ...]
-    i                                           the host: {"programs": count, "relay": [address, port, life]}
-    k                                           the cluster's keys as the host has them (`ring`)
-    w                                           [name of a key, how many packets it has sealed] (`wear`)
+    s + virtual IP, protocol, port, instance    a service: the fields of its row that other hosts need
+    c + virtual IP                              who claims that address: [[name, user, derived, open, stamp], ...]
+    i                                           the host: {"programs": count, "relay": [address, port, incarnation]}
+    k                                           the host's copy of the cluster's keys (ring.py)
+    w                                           [a key's name, the packets that it has encrypted] (key_usage.py)
     r + kind, "/", key                          a record (`table.records`)
 
-Lists may grow at their end in later versions; what follows the known fields is ignored. What comes in was written
-by another host, and is checked before it is a row.
+Later versions may append to lists, so anything after the known fields is ignored.
 """
 
 from __future__ import annotations
@@ -29,20 +28,20 @@ from appswitch.model.states import SLOW, STALLED, UP
 from appswitch.table import records
 
 _KEY = struct.Struct("!16sBHQ")
-_SERVICE, _CLAIMS, INFO, RING, WEAR = b"s", b"c", b"i", b"k", b"w"
+_SERVICE, _CLAIMS, INFO, RING, KEY_USAGE = b"s", b"c", b"i", b"k", b"w"
 _RECORD = b"r"
-_NAME, _TEXT = 255, 64
+_MAX_NAME, _MAX_TEXT = 255, 64
 _U32, _U63 = 1 << 32, 1 << 63
-#: Claims to one virtual IP on one host.
-_CLAIMS_MOST = 4096
+#: The maximum number of claims to one virtual IP on one host.
+_MAX_CLAIMS = 4096
 
 
-class Malformed(ValueError):
-    """Another host's row that is none."""
+class MalformedRow(ValueError):
+    """A row from another host is invalid."""
 
 
-def published(row: Service) -> bool:
-    """Is this row of this host's of use to others: have they where to connect to, and may anybody?"""
+def is_published(row: Service) -> bool:
+    """Return whether to replicate a local service: it has a port for other hosts, and is not private to its program."""
     return bool(row.epoch and row.real[0]) and not row.alone
 
 
@@ -51,13 +50,14 @@ def service_key(row: Service) -> bytes:
 
 
 def service_key_of(service: bytes, instance: bytes) -> bytes:
-    """From the packed parts: virtual IP, protocol and port; instance."""
+    """Return a service's key from its packed parts. `service` is the virtual IP, protocol and port."""
     return _SERVICE + service + instance
 
 
 def service_value(row: Service) -> bytes:
-    # Version 0.1.0 refuses all but "up": states that need no setting go in a further field, which it ignores.
-    hidden = [row.state] if row.state in (SLOW, STALLED) else []
+    # Version 0.1.0 rejects any state but "up". States that occur without a setting go in an extra field, which it
+    # ignores.
+    extra_state = [row.state] if row.state in (SLOW, STALLED) else []
     return _pack(
         [
             row.name,
@@ -72,10 +72,10 @@ def service_value(row: Service) -> bytes:
             row.since,
             row.uid,
             row.program,
-            UP if hidden else row.state,
+            UP if extra_state else row.state,
             row.weight,
             row.version,
-            *hidden,
+            *extra_state,
         ]
     )
 
@@ -89,15 +89,15 @@ def claims_value(claims: Iterable[Claim]) -> bytes:
 
 
 def info_value(programs: int, relay: PeerEndpoint | None = None) -> bytes:
-    told = {} if relay is None else {"relay": [*relay.address, relay.life]}
-    return _pack({"programs": programs} | told)
+    relay_field = {} if relay is None else {"relay": [*relay.address, relay.life]}
+    return _pack({"programs": programs} | relay_field)
 
 
 def ring_value(ring: Ring) -> bytes:
     return _pack(ring.document())
 
 
-def wear_value(key: str, count: int) -> bytes:
+def key_usage_value(key: str, count: int) -> bytes:
     return _pack([key, count])
 
 
@@ -106,7 +106,7 @@ def record_key(name: records.Name) -> bytes:
 
 
 def record_name(key: bytes) -> records.Name | None:
-    """None for any other key than a record's."""
+    """Return the record's name, or None if the key is not a record's."""
     if not key.startswith(_RECORD):
         return None
     kind, _, rest = key[1:].decode(errors="replace").partition("/")
@@ -114,12 +114,12 @@ def record_name(key: bytes) -> records.Name | None:
 
 
 def record_value(value: bytes) -> Any:
-    """Malformed when it cannot be read."""
+    """Decode a record's value. Raises MalformedRow if it is invalid."""
     return _unpack(value)
 
 
 def vip_of_claims(key: bytes) -> bytes | None:
-    """The virtual IP of a key of claims; None for any other key."""
+    """Return the virtual IP in a claims key, or None for any other key."""
     return key[1:] if key[:1] == _CLAIMS and len(key) == 17 else None
 
 
@@ -128,7 +128,7 @@ def is_service(key: bytes) -> bool:
 
 
 def service_of_key(host: str, key: bytes) -> Service:
-    """A row with nothing but what the key says."""
+    """Return a placeholder row with only the fields that the key contains."""
     vip, proto, port, instance = _KEY.unpack(key[1:])
     return Service(
         vip, port, instance, 0, None, (), bytes(16), False, "", ("", 0), ROUND_ROBIN, "", 0.0, 0, 0, host, proto
@@ -136,13 +136,13 @@ def service_of_key(host: str, key: bytes) -> Service:
 
 
 def service(host: str, key: bytes, value: bytes) -> Service:
-    """Another host's row. Malformed when it is none."""
+    """Decode another host's service. Raises MalformedRow if it is invalid."""
     if not is_service(key):
-        raise Malformed("not a service's key")
+        raise MalformedRow("not a service's key")
     vip, proto, port, instance = _KEY.unpack(key[1:])
     fields = _unpack(value)
     if not isinstance(fields, list) or len(fields) < 15:
-        raise Malformed("not a service")
+        raise MalformedRow("not a service")
     name, tags, bound, dual, address, real_port, epoch, balance, transport, since, uid, program, state, weight, ver = (
         fields[:15]
     )
@@ -160,7 +160,7 @@ def service(host: str, key: bytes, value: bytes) -> Service:
         bound,
         dual,
         "",
-        (_address(address), _number(real_port, 65536, least=1)),
+        (_address(address), _number(real_port, 65536, minimum=1)),
         balance if balance in METHODS else ROUND_ROBIN,
         _text(transport),
         float(since),
@@ -177,75 +177,75 @@ def service(host: str, key: bytes, value: bytes) -> Service:
 
 
 def claims(host: str, key: bytes, value: bytes) -> list[Claim]:
-    """Another host's claims to a virtual IP. Malformed when they are none."""
+    """Decode another host's claims to a virtual IP. Raises MalformedRow if they are invalid."""
     vip = vip_of_claims(key)
     fields = _unpack(value)
-    _check(vip is not None and isinstance(fields, list) and len(fields) <= _CLAIMS_MOST, "claims")
-    found = []
+    _check(vip is not None and isinstance(fields, list) and len(fields) <= _MAX_CLAIMS, "claims")
+    parsed = []
     for item in fields:
         _check(isinstance(item, list) and len(item) >= 5, "claim")
         name, uid, derived, is_open, stamp = item[:5]
         _check(type(derived) is bool and type(is_open) is bool, "claim")
-        found.append(Claim(_name(name), vip or b"", _number(uid, _U32), derived, is_open, _number(stamp, _U63), host))
-    return found
+        parsed.append(Claim(_name(name), vip or b"", _number(uid, _U32), derived, is_open, _number(stamp, _U63), host))
+    return parsed
 
 
 def programs(value: bytes) -> int:
-    """How many programs a host says it has; 0 when it says nothing that is understood."""
+    """Return the number of programs in a host's info row, or 0 if it is unreadable."""
     try:
-        found = _unpack(value)
-        return _number(found.get("programs"), _U32) if isinstance(found, dict) else 0
-    except Malformed:
+        info = _unpack(value)
+        return _number(info.get("programs"), _U32) if isinstance(info, dict) else 0
+    except MalformedRow:
         return 0
 
 
 def relay(value: bytes) -> PeerEndpoint | None:
-    """Where a host says that its relay takes datagrams; None when it says nothing that is understood."""
+    """Return where a host's UDP relay receives datagrams, or None if its info row has no valid address."""
     try:
-        found = _unpack(value)
-        told = found.get("relay") if isinstance(found, dict) else None
-        if not isinstance(told, list) or len(told) < 3:
+        info = _unpack(value)
+        relay_field = info.get("relay") if isinstance(info, dict) else None
+        if not isinstance(relay_field, list) or len(relay_field) < 3:
             return None
-        address, port, life = told[:3]
-        _check(isinstance(life, bytes) and len(life) == 8, "life")
-        return PeerEndpoint((_address(address), _number(port, 65536, least=1)), life)
-    except Malformed:
+        address, port, incarnation = relay_field[:3]
+        _check(isinstance(incarnation, bytes) and len(incarnation) == 8, "life")
+        return PeerEndpoint((_address(address), _number(port, 65536, minimum=1)), incarnation)
+    except MalformedRow:
         return None
 
 
 def ring(value: bytes) -> Ring:
-    """The keys that a host has. Malformed when they are none."""
+    """Decode a host's key ring. Raises MalformedRow if it is invalid."""
     try:
         return Ring.of(_unpack(value))
     except ValueError as error:
-        raise Malformed(str(error)) from None
+        raise MalformedRow(str(error)) from None
 
 
-def wear(value: bytes) -> tuple[str, int]:
-    """A key's name, and how many packets it has sealed by another host's count. Malformed."""
+def key_usage(value: bytes) -> tuple[str, int]:
+    """Decode a key's name and another host's count of its packets. Raises MalformedRow if they are invalid."""
     fields = _unpack(value)
     _check(isinstance(fields, list) and len(fields) >= 2, "wear")
     key, count = fields[:2]
     return _name(key) or "", _number(count, _U63)
 
 
-def _check(right: bool, what: str) -> None:
-    if not right:
-        raise Malformed(f"{what} is malformed")
+def _check(is_valid: bool, what: str) -> None:
+    if not is_valid:
+        raise MalformedRow(f"{what} is malformed")
 
 
-def _number(value: Any, limit: int, least: int = 0) -> int:
-    _check(type(value) is int and least <= value < limit, "a number")
+def _number(value: Any, limit: int, minimum: int = 0) -> int:
+    _check(type(value) is int and minimum <= value < limit, "a number")
     return int(value)
 
 
 def _text(value: Any) -> str:
-    _check(isinstance(value, str) and len(value) <= _TEXT, "a text")
+    _check(isinstance(value, str) and len(value) <= _MAX_TEXT, "a text")
     return str(value)
 
 
 def _name(value: Any) -> str | None:
-    _check(value is None or (isinstance(value, str) and 0 < len(value) <= _NAME and value.isascii()), "a name")
+    _check(value is None or (isinstance(value, str) and 0 < len(value) <= _MAX_NAME and value.isascii()), "a name")
     return None if value is None else str(value)
 
 
@@ -255,7 +255,7 @@ def _tags(value: Any) -> Tags:
     for pair in value:
         _check(isinstance(pair, list) and len(pair) == 2 and all(isinstance(part, str) for part in pair), "a tag")
         pairs.append((pair[0], pair[1]))
-    _check(sum(len(key.encode()) + len(word.encode()) + 2 for key, word in pairs) <= MAX_TAGS_SIZE + 2, "tags")
+    _check(sum(len(key.encode()) + len(text.encode()) + 2 for key, text in pairs) <= MAX_TAGS_SIZE + 2, "tags")
     return tuple(pairs)
 
 
@@ -264,7 +264,7 @@ def _address(value: Any) -> str:
         _check(isinstance(value, str), "an address")
         return str(ipaddress.ip_address(value))
     except ValueError:
-        raise Malformed("an address is malformed") from None
+        raise MalformedRow("an address is malformed") from None
 
 
 def _pack(value: Any) -> bytes:
@@ -274,5 +274,5 @@ def _pack(value: Any) -> bytes:
 def _unpack(value: bytes) -> Any:
     try:
         return msgpack.unpackb(value, raw=False, strict_map_key=True)
-    except Exception as error:  # msgpack has many
-        raise Malformed(f"not msgpack: {error}") from None
+    except Exception as error:  # msgpack raises many unrelated types
+        raise MalformedRow(f"not msgpack: {error}") from None

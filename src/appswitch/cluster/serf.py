@@ -1,4 +1,6 @@
-"""Whether, how and with which agents a host is a member of a Serf cluster, too: read from texts, and kept."""
+"""Parses and stores the settings with which a host also joins a HashiCorp Serf cluster (--serf, --serf-port,
+--serf-join).
+"""
 
 from __future__ import annotations
 
@@ -12,26 +14,26 @@ from appswitch.cluster.ring import KeyRefused, parse
 from appswitch.cluster.underlay import can_be_reached
 from appswitch.text.number import whole
 
-#: Serf's own.
+#: Serf's default port.
 PORT = 7946
-#: What stands for a key where there is none.
+#: The values of --serf other than a key: no encryption, and no Serf.
 PLAIN, OFF = "plain", "off"
 
-#: An address and perhaps a port; one of IPv6 with a port in brackets.
+#: An address with an optional port. An IPv6 address with a port is in brackets.
 _SEED = re.compile(r"\[(?P<six>[^]]+)\](:(?P<port>\d+))?|(?P<four>[^:]+)(:(?P<after>\d+))?|(?P<bare>[^\[\]]+)")
 
 Address = tuple[str, int]
 
 
 class SerfRefused(ValueError):
-    """A setting that is none; one sentence, which does not repeat a key."""
+    """A Serf setting is invalid. The message is for the user, and never includes a key."""
 
 
 @dataclass(frozen=True, slots=True)
 class SerfSettings:
-    """`given`: the key that was set, empty for a cluster that is not encrypted.
+    """A host's Serf settings. `given` is the configured key, which is empty for an unencrypted cluster.
 
-    `keys`: that one, or what `serf keys` has changed it to; the first seals. `seeds`: agents to join by.
+    `keys` starts as that key and follows `serf keys`; the first one encrypts. `seeds` are the agents to join.
     """
 
     given: bytes = field(repr=False)
@@ -40,13 +42,13 @@ class SerfSettings:
     seeds: tuple[Address, ...] = ()
 
     def document(self) -> dict[str, Any]:
-        """As it is kept and told."""
+        """Return the form in which the settings are stored and sent to other processes."""
         keys = [key.hex() for key in self.keys]
         return {"given": self.given.hex(), "keys": keys, "port": self.port, "seeds": self.seeds}
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> SerfSettings:
-        """From such a document; KeyError, TypeError or ValueError."""
+        """Parse a `document`. Raises KeyError, TypeError or ValueError if it is invalid."""
         return cls(
             bytes.fromhex(document["given"]),
             tuple(bytes.fromhex(key) for key in document["keys"]),
@@ -56,20 +58,20 @@ class SerfSettings:
 
 
 def resolve(
-    which: str | None, port: str | None, seeds: str | None, remembered: SerfSettings | None
+    key_option: str | None, port: str | None, seeds: str | None, saved: SerfSettings | None
 ) -> SerfSettings | None:
-    """The settings for these texts; what is None stays as it is remembered. None: no Serf. SerfRefused."""
-    found = remembered
-    if which == OFF:
+    """Apply the options that are not None to the saved settings. Return None if Serf is off. Raises SerfRefused."""
+    settings = saved
+    if key_option == OFF:
         return None
-    if which is not None:
-        given = _key(which)
+    if key_option is not None:
+        given = _key(key_option)
         keys = (given,) if given else ()
-        if found is None:
-            found = SerfSettings(given, keys)
-        elif found.given != given:
-            found = replace(found, given=given, keys=keys)
-    if found is None:
+        if settings is None:
+            settings = SerfSettings(given, keys)
+        elif settings.given != given:
+            settings = replace(settings, given=given, keys=keys)
+    if settings is None:
         if port is not None or seeds is not None:
             raise SerfRefused("--serf-port and --serf-join need --serf: the key of the agents' -encrypt, or plain")
         return None
@@ -77,10 +79,10 @@ def resolve(
         number = whole(port, 1, 65535)
         if number is None:
             raise SerfRefused(f"--serf-port takes a number from 1 to 65535, not {port!r}")
-        found = replace(found, port=number)
+        settings = replace(settings, port=number)
     if seeds is not None:
-        found = replace(found, seeds=tuple(dict.fromkeys(_address(seed) for seed in seeds.split(","))))
-    return found
+        settings = replace(settings, seeds=tuple(dict.fromkeys(_address(seed) for seed in seeds.split(","))))
+    return settings
 
 
 def _key(text: str) -> bytes:
@@ -93,9 +95,9 @@ def _key(text: str) -> bytes:
 
 
 def _address(text: str) -> Address:
-    found = _SEED.fullmatch(text.strip())
-    host = found and (found["six"] or found["four"] or found["bare"])
-    port = found and (found["port"] or found["after"])
+    parts = _SEED.fullmatch(text.strip())
+    host = parts and (parts["six"] or parts["four"] or parts["bare"])
+    port = parts and (parts["port"] or parts["after"])
     number = whole(port or str(PORT), 1, 65535)
     try:
         address = str(ipaddress.ip_address(host or ""))

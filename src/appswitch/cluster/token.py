@@ -1,12 +1,12 @@
-"""The one string that a new host needs: where members are, the cluster's label, and its secret.
+"""Encodes and decodes the join token: the one string with the members' addresses, the cluster's label and its secret.
 
-`as1-` and base32 (RFC 4648, in small letters, without padding) of: the label's length (and 64 more for a secret of 16
-bytes, 128 for one of 24), the label, the secret (32 bytes otherwise), the number of addresses, each as 4 or 6 (the IP
-version), the address and its port (big endian), and the first 4 bytes of the SHA-256 of all that, by which a slip of
-the hand is told from another key.
+A token is `as1-` and the lower-case, unpadded base32 (RFC 4648) of these fields: the label's length (plus 64 for a
+secret of 16 bytes, or 128 for one of 24); the label; the secret (otherwise 32 bytes); the number of addresses; for
+each, the IP version (4 or 6), the address and its big-endian port; and the first 4 bytes of the SHA-256 of all that.
+This checksum distinguishes a typing error from a wrong key.
 
-A secure cluster's token begins with `as2-`. Its secret is only good for joining at one admin, whose address it has. The
-SHA-256 of the authority's certificate follows the addresses.
+A secure cluster's token starts with `as2-`. Its secret is valid only for joining at the one admin host whose address it
+has. The SHA-256 of the authority's certificate follows the addresses.
 """
 
 from __future__ import annotations
@@ -24,27 +24,27 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 PREFIX, SECURE_PREFIX = "as1-", "as2-"
 _PIN_SIZE = 32
-_CHECK = 4
+_CHECKSUM_SIZE = 4
 _PORT = struct.Struct("!H")
 _LABEL = re.compile(r"[a-z0-9-]{1,32}")
 _WITH_RANGE = re.compile(r"[0-9a-f]+-(\d+)-(\d+)-(\d+)-(\d+)-(\d+)")
-_USUAL = ipaddress.IPv4Network(DEFAULT_RANGE)
-#: Addresses in a token: more are of no use.
-ADDRESSES = 8
-#: What is added to the label's length for each size of the secret.
+_DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
+#: The maximum number of addresses in a token. More would not be useful.
+MAX_ADDRESSES = 8
+#: The flag bits in the label's length byte for each size of the secret.
 _SIZE_BITS = {32: 0, 16: 64, 24: 128}
 _HELP = "copy the entire output of `appswitch token` on a host of the cluster"
 
 
 class TokenError(ValueError):
-    """A text that is no token; one sentence, which does not repeat the text."""
+    """A text is not a valid token. The message is for the user, and does not include the text."""
 
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """`label` tells clusters apart, in clear text; `addresses`: where members listen for gossip.
+    """A decoded token. `label` is the cluster's public id, and `addresses` are the members' gossip endpoints.
 
-    `pin`: the hash of the authority's certificate, if the cluster is secure.
+    `pin` is the hash of the authority's certificate if the cluster is secure.
     """
 
     label: str
@@ -54,26 +54,30 @@ class Token:
 
 
 def new_label(network: ipaddress.IPv4Network | None = None) -> str:
-    """A label for a new cluster: 8 random digits, and the range of its names' addresses unless that is the usual one.
+    """Return a label for a new cluster: 8 random hex digits, and its virtual IP range unless that is the default.
 
-    So every host that is given a token knows the range, and hosts of versions that take no notice of it get in, too.
+    Every host with a token thus learns the range, and versions that ignore it can still join.
     """
     label = secrets.token_hex(4)
-    return f"{label}-{re.sub('[./]', '-', str(network))}" if network not in (None, _USUAL) else label
+    return f"{label}-{re.sub('[./]', '-', str(network))}" if network not in (None, _DEFAULT_NETWORK) else label
 
 
 def range_of(label: str) -> ipaddress.IPv4Network | None:
-    """The range that a label names; None for the usual one."""
-    found = _WITH_RANGE.fullmatch(label)
+    """Return the virtual IP range in a label, or None for the default range."""
+    parts = _WITH_RANGE.fullmatch(label)
     try:
-        return ipaddress.IPv4Network("{}.{}.{}.{}/{}".format(*found.groups())) if found is not None else None
+        return ipaddress.IPv4Network("{}.{}.{}.{}/{}".format(*parts.groups())) if parts is not None else None
     except ValueError:
         return None
 
 
 def encode(token: Token) -> str:
-    """The token's text. ValueError when its parts are not right."""
-    if not _LABEL.fullmatch(token.label) or len(token.secret) not in SIZES or not 0 < len(token.addresses) <= ADDRESSES:
+    """Return the token's text. Raises ValueError if its fields are invalid."""
+    if (
+        not _LABEL.fullmatch(token.label)
+        or len(token.secret) not in SIZES
+        or not 0 < len(token.addresses) <= MAX_ADDRESSES
+    ):
         raise ValueError("a token has a label, a secret and some addresses")
     length = len(token.label) + _SIZE_BITS[len(token.secret)]
     parts = [bytes([length]), token.label.encode(), token.secret, bytes([len(token.addresses)])]
@@ -81,11 +85,13 @@ def encode(token: Token) -> str:
         address = ipaddress.ip_address(text)
         parts += [bytes([address.version]), address.packed, _PORT.pack(port)]
     data = b"".join(parts) + token.pin
-    return (SECURE_PREFIX if token.pin else PREFIX) + base64.b32encode(data + _check(data)).decode().rstrip("=").lower()
+    return (SECURE_PREFIX if token.pin else PREFIX) + base64.b32encode(data + _checksum(data)).decode().rstrip(
+        "="
+    ).lower()
 
 
 def decode(text: str) -> Token:
-    """The token of a text; TokenError when it is none."""
+    """Parse a token's text. Raises TokenError if it is invalid."""
     text = "".join(text.split()).lower()
     if not text:
         raise TokenError(f"the token is empty: {_HELP}")
@@ -97,11 +103,11 @@ def decode(text: str) -> Token:
     if not re.fullmatch(r"[a-z2-7]*", body):
         raise TokenError(f"the token has an invalid character: {_HELP}")
     try:
-        whole = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
+        decoded = base64.b32decode(body.upper() + "=" * (-len(body) % 8))
     except ValueError:
-        whole = b""
-    data, check = whole[:-_CHECK], whole[-_CHECK:]
-    if len(whole) <= _CHECK or _check(data) != check:
+        decoded = b""
+    data, checksum = decoded[:-_CHECKSUM_SIZE], decoded[-_CHECKSUM_SIZE:]
+    if len(decoded) <= _CHECKSUM_SIZE or _checksum(data) != checksum:
         raise TokenError(f"the token is incomplete or mistyped: {_HELP}")
     try:
         token = _read(data)
@@ -116,18 +122,18 @@ def _read(data: bytes) -> Token:
     size = {bits: size for size, bits in _SIZE_BITS.items()}.get(data[0] & 0xC0, 0)
     end = 1 + (data[0] & 0x3F)
     label, secret = data[1:end].decode("ascii"), data[end : end + size]
-    count, place = data[end + size], end + size + 1
+    count, offset = data[end + size], end + size + 1
     addresses = []
     for _ in range(count):
-        octets = {4: 4, 6: 16}.get(data[place], 0)
-        address = ipaddress.ip_address(data[place + 1 : place + 1 + octets])
-        (port,) = _PORT.unpack_from(data, place + 1 + octets)
+        address_size = {4: 4, 6: 16}.get(data[offset], 0)
+        address = ipaddress.ip_address(data[offset + 1 : offset + 1 + address_size])
+        (port,) = _PORT.unpack_from(data, offset + 1 + address_size)
         addresses.append((str(address), port))
-        place += 1 + octets + _PORT.size
-    if len(data) - place not in (0, _PIN_SIZE):
+        offset += 1 + address_size + _PORT.size
+    if len(data) - offset not in (0, _PIN_SIZE):
         raise ValueError
-    return Token(label, secret, tuple(addresses), data[place:])
+    return Token(label, secret, tuple(addresses), data[offset:])
 
 
-def _check(data: bytes) -> bytes:
-    return hashlib.sha256(data).digest()[:_CHECK]
+def _checksum(data: bytes) -> bytes:
+    return hashlib.sha256(data).digest()[:_CHECKSUM_SIZE]

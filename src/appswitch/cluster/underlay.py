@@ -1,4 +1,4 @@
-"""Which of a host's addresses the others reach it by: a choice among those that its interfaces have."""
+"""Chooses which of this host's real addresses the other hosts of the cluster use to reach it."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from collections.abc import Iterable, Sequence
 
 from appswitch.linux.addresses import InterfaceAddress
 
-_ANY_PORT = 9  # nothing is sent
+_ANY_PORT = 9  # only for a route lookup; nothing is sent
 
 
 class NoAddress(Exception):
-    """There is none; one sentence that says why and what to do."""
+    """No suitable address exists. The message tells the user why, and what to do."""
 
 
 def is_address(text: str) -> bool:
@@ -24,44 +24,51 @@ def is_address(text: str) -> bool:
 
 
 def can_be_reached(text: str) -> bool:
-    """Could other hosts connect to this address? Not if it is the wildcard, a group, or needs an interface."""
+    """Return whether other hosts could connect to an address: it is not a wildcard, multicast, broadcast or
+    scoped."
+    """
     address = ipaddress.ip_address(text)
     return not (address.is_unspecified or address.is_multicast or "%" in text or text == "255.255.255.255")
 
 
-def choose(wanted: str, there: Sequence[InterfaceAddress], now: str = "") -> str:
-    """The address for an interface's name, or an address itself, among those that are there. NoAddress.
+def choose(wanted: str, assigned: Sequence[InterfaceAddress], current: str = "") -> str:
+    """Return the assigned address that `wanted`, an interface name or an address, selects. Raises NoAddress if none
+    does.
 
-    An interface's IPv4 address comes before IPv6 ones. `now`, the one used last, is kept as long as it is there, and
-    another must be of the same family: the gossip's sockets are.
+    IPv4 is preferred to IPv6. `current`, the address in use, is kept while it exists. Its replacement must be of the
+    same family, because the gossip's sockets are.
     """
     if is_address(wanted):
         text = str(ipaddress.ip_address(wanted))
-        if any(item.address == text for item in there):
+        if any(item.address == text for item in assigned):
             return text
-        have = ", ".join(item.address for item in there if not item.link_local and item.interface != "lo")
-        raise NoAddress(f"this host has no address {wanted}: choose one that it has ({have or 'it has none'})")
-    here = [item for item in there if item.interface == wanted]
-    if not here:
-        names = ", ".join(dict.fromkeys(item.interface for item in there))
+        available = ", ".join(item.address for item in assigned if not item.link_local and item.interface != "lo")
+        raise NoAddress(f"this host has no address {wanted}: choose one that it has ({available or 'it has none'})")
+    on_interface = [item for item in assigned if item.interface == wanted]
+    if not on_interface:
+        names = ", ".join(dict.fromkeys(item.interface for item in assigned))
         raise NoAddress(f"there is no interface {wanted} with an address: choose one of {names or 'none'}")
-    usable = [item for item in here if not item.link_local and (not now or (":" in item.address) == (":" in now))]
+    usable = [
+        item
+        for item in on_interface
+        if not item.link_local and (not current or (":" in item.address) == (":" in current))
+    ]
     if not usable:
-        what = "other than link-local ones" if not now else f"of the family of {now}"
+        what = "other than link-local ones" if not current else f"of the family of {current}"
         raise NoAddress(f"the interface {wanted} has no address {what}: give it one, or choose another interface")
-    if any(item.address == now for item in usable):
-        return now
+    if any(item.address == current for item in usable):
+        return current
     return min(usable, key=lambda item: (":" in item.address, not item.preferred)).address
 
 
-def towards(targets: Iterable[tuple[str, int]], now: str = "") -> str:
-    """The source address that the kernel picks towards the first target that it has a route to. NoAddress.
+def source_address_for(targets: Iterable[tuple[str, int]], current: str = "") -> str:
+    """Return the kernel's source address for the first target that has a route. Raises NoAddress if none has.
 
-    Of the same family as `now`, the one used last.
+    If `current`, the address in use, is given, only targets of its family are tried.
     """
-    found = None
+    last_error = None
     for address, _ in targets:
-        if now and (":" in address) != (":" in now):
+        if current and (":" in address) != (":" in current):
             continue
         family = socket.AF_INET6 if ":" in address else socket.AF_INET
         try:
@@ -69,8 +76,8 @@ def towards(targets: Iterable[tuple[str, int]], now: str = "") -> str:
                 probe.connect((address, _ANY_PORT))
                 return str(probe.getsockname()[0])
         except OSError as error:
-            found = error.strerror
+            last_error = error.strerror
     raise NoAddress(
-        f"this host has no route to the cluster's members ({found or 'none is known'}): check its network, or "
+        f"this host has no route to the cluster's members ({last_error or 'none is known'}): check its network, or "
         "name its own address with --node-interface"
     )

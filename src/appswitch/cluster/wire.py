@@ -1,10 +1,10 @@
-"""What hosts tell each other of their rows, as octets: msgpack.
+"""Encodes and validates the msgpack messages with which hosts replicate their rows (see replica.py).
 
-change   [1, host, epoch, seq, [[key, value | nil], ...]]      a user broadcast of the gossip
-head     [2, host, epoch, seq]                                 likewise: a change too large for a datagram
-states   [[host, epoch, seq, [[key, value], ...] | nil], ...]  of all hosts, in a push/pull, or of some
-                                                               nil: so far it has got, but not known here
-version  epoch and seq, 8 octets each, big-endian: of two, the larger is the later
+change   [1, host, epoch, seq, [[key, value | nil], ...]]      a gossip broadcast; nil deletes the row
+head     [2, host, epoch, seq]                                 a broadcast for a change too large for a datagram
+states   [[host, epoch, seq, [[key, value], ...] | nil], ...]  in a push/pull, or in the response to a fetch;
+                                                               nil reports a version without its rows
+version  epoch and seq, 8 bytes each, big-endian, so that later versions compare as larger
 """
 
 from __future__ import annotations
@@ -17,19 +17,19 @@ import msgpack
 from appswitch.text.packed import scalars
 
 CHANGE, HEAD = 1, 2
-_NIL = 0xC0  # of msgpack
-#: Octets that a message may have.
-MESSAGE = 2048
-#: Octets of a name, a key and a value.
-NAME, KEY, VALUE = 128, 256, 1 << 16
+_NIL = 0xC0  # msgpack's nil
+#: The maximum size of a broadcast, in bytes.
+MAX_MESSAGE = 2048
+#: The maximum sizes of a host name, a key and a value.
+MAX_NAME, MAX_KEY, MAX_VALUE = 128, 256, 1 << 16
 _VERSION = struct.Struct("!QQ")
 
 Rows = dict[bytes, bytes]
 Part = list[tuple[bytes, bytes | None]]
 
 
-class Malformed(ValueError):
-    """These bytes are no message of ours."""
+class MalformedUpdate(ValueError):
+    """A replication message from another host is invalid, or exceeds a limit."""
 
 
 def pack(value: Any) -> bytes:
@@ -39,77 +39,77 @@ def pack(value: Any) -> bytes:
 def _unpack(data: bytes) -> Any:
     try:
         return msgpack.unpackb(data, raw=False, strict_map_key=True)
-    except Exception as error:  # msgpack has many
-        raise Malformed(f"not msgpack: {error}") from None
+    except Exception as error:  # msgpack raises many unrelated types
+        raise MalformedUpdate(f"not msgpack: {error}") from None
 
 
 def read_message(payload: bytes) -> tuple[int, str, int, int, Part]:
-    """Kind, host, epoch, seq, changes; of a head none. Malformed."""
-    if len(payload) > MESSAGE:
-        raise Malformed(f"a message of more than {MESSAGE} bytes")
+    """Return a broadcast's kind, host, epoch, seq and changes (none for a head). Raises MalformedUpdate."""
+    if len(payload) > MAX_MESSAGE:
+        raise MalformedUpdate(f"a message of more than {MAX_MESSAGE} bytes")
     fields = _unpack(payload)
     if not isinstance(fields, list) or len(fields) < 4:
-        raise Malformed("not a message")
+        raise MalformedUpdate("not a message")
     kind, host, epoch, seq, *rest = fields
     _check_version(host, epoch, seq)
     if kind == HEAD and not rest:
         return kind, host, epoch, seq, []
     if kind == CHANGE and len(rest) == 1:
         return kind, host, epoch, seq, _read_changes(rest[0])
-    raise Malformed("of an unknown kind")
+    raise MalformedUpdate("of an unknown kind")
 
 
-def read_states(data: bytes, hosts: int, most: int) -> list[tuple[str, int, int, Rows | None]]:
-    """At most two for each of so many hosts, and so many rows.
+def read_states(data: bytes, max_hosts: int, max_rows: int) -> list[tuple[str, int, int, Rows | None]]:
+    """Decode a states message, with at most two entries for each of `max_hosts`, and `max_rows` rows in total.
 
-    Item by item: what does not belong there is noticed before it takes many times its size in memory.
+    It is parsed item by item, so that invalid input is rejected before it expands to many times its size in memory.
     """
     items = scalars(data, raw=False)
-    found: list[tuple[str, int, int, Rows | None]] = []
-    left = most
+    states: list[tuple[str, int, int, Rows | None]] = []
+    rows_left = max_rows
     try:
         count = items.read_array_header()
-        if count > 2 * hosts:
-            raise Malformed(f"states of more than {hosts} hosts")
+        if count > 2 * max_hosts:
+            raise MalformedUpdate(f"states of more than {max_hosts} hosts")
         for _ in range(count):
             if items.read_array_header() != 4:
-                raise Malformed("not a state")
+                raise MalformedUpdate("not a state")
             host, epoch, seq = items.unpack(), items.unpack(), items.unpack()
             _check_version(host, epoch, seq)
             if data[items.tell()] == _NIL:
                 items.skip()
-                found.append((host, epoch, seq, None))
+                states.append((host, epoch, seq, None))
                 continue
             length = items.read_array_header()
-            left -= length
-            if left < 0:
-                raise Malformed(f"more than {most} rows")
-            found.append((host, epoch, seq, dict(_read_row(items) for _ in range(length))))
+            rows_left -= length
+            if rows_left < 0:
+                raise MalformedUpdate(f"more than {max_rows} rows")
+            states.append((host, epoch, seq, dict(_read_row(items) for _ in range(length))))
         if items.tell() != len(data):
-            raise Malformed("more than states")
-    except Malformed:
+            raise MalformedUpdate("more than states")
+    except MalformedUpdate:
         raise
-    except Exception as error:  # msgpack has many
-        raise Malformed(f"not states: {error}") from None
-    return found
+    except Exception as error:  # msgpack raises many unrelated types
+        raise MalformedUpdate(f"not states: {error}") from None
+    return states
 
 
 def _read_row(items: msgpack.Unpacker) -> tuple[bytes, bytes]:
     if items.read_array_header() != 2:
-        raise Malformed("no row")
+        raise MalformedUpdate("no row")
     key, value = items.unpack(), items.unpack()
-    if not isinstance(key, bytes) or not 0 < len(key) <= KEY:
-        raise Malformed("no key")
-    if not isinstance(value, bytes) or len(value) > VALUE:
-        raise Malformed("no value")
+    if not isinstance(key, bytes) or not 0 < len(key) <= MAX_KEY:
+        raise MalformedUpdate("no key")
+    if not isinstance(value, bytes) or len(value) > MAX_VALUE:
+        raise MalformedUpdate("no value")
     return key, value
 
 
 def _check_version(host: object, epoch: object, seq: object) -> None:
-    if not isinstance(host, str) or not 0 < len(host) <= NAME:
-        raise Malformed("no host")
+    if not isinstance(host, str) or not 0 < len(host) <= MAX_NAME:
+        raise MalformedUpdate("no host")
     if type(epoch) is not int or type(seq) is not int or not (0 < epoch < 1 << 63 and 0 <= seq < 1 << 63):
-        raise Malformed("no version")
+        raise MalformedUpdate("no version")
 
 
 def pack_version(epoch: int, seq: int) -> bytes:
@@ -118,24 +118,24 @@ def pack_version(epoch: int, seq: int) -> bytes:
 
 def read_version(host: str, packed: bytes) -> tuple[int, int]:
     if len(packed) != _VERSION.size:
-        raise Malformed("no version")
+        raise MalformedUpdate("no version")
     epoch, seq = _VERSION.unpack(packed)
-    if (epoch, seq) != (0, 0):  # nothing known
+    if (epoch, seq) != (0, 0):  # (0, 0) means that nothing is known
         _check_version(host, epoch, seq)
     return epoch, seq
 
 
 def _read_changes(items: object) -> Part:
     if not isinstance(items, list):
-        raise Malformed("no rows")
-    found: Part = []
+        raise MalformedUpdate("no rows")
+    changes: Part = []
     for item in items:
         if not isinstance(item, list) or len(item) != 2:
-            raise Malformed("no row")
+            raise MalformedUpdate("no row")
         key, value = item
-        if not isinstance(key, bytes) or not 0 < len(key) <= KEY:
-            raise Malformed("no key")
-        if value is not None and not (isinstance(value, bytes) and len(value) <= VALUE):
-            raise Malformed("no value")
-        found.append((key, value))
-    return found
+        if not isinstance(key, bytes) or not 0 < len(key) <= MAX_KEY:
+            raise MalformedUpdate("no key")
+        if value is not None and not (isinstance(value, bytes) and len(value) <= MAX_VALUE):
+            raise MalformedUpdate("no value")
+        changes.append((key, value))
+    return changes

@@ -177,14 +177,14 @@ class Roster:
 
     def merge(self, members: Iterable[MemberEntry], now: float, *, urgent: bool = False) -> None:
         """Merge a peer's member list. Its dead members only become suspects here, because they may have recovered."""
-        for known in members:
-            message = known.alive
+        for entry in members:
+            message = entry.alive
             if message.node == self.local.name:
-                is_current = self.local.endpoint == (message.address, message.port) or known.state == MemberState.LEFT
+                is_current = self.local.endpoint == (message.address, message.port) or entry.state == MemberState.LEFT
                 self.stale_address = None if is_current else (message.raw_address, message.port)
-            if known.state == MemberState.ALIVE:
+            if entry.state == MemberState.ALIVE:
                 self.alive(message, now, urgent=urgent)
-            elif known.state == MemberState.LEFT:
+            elif entry.state == MemberState.LEFT:
                 if message.node not in self.records and len(self.departed) < _MAX_DEPARTED:
                     self.departed.add(message.node)
                 self.dead(Dead(message.incarnation, message.node, message.node), now)
@@ -205,10 +205,10 @@ class Roster:
     def check_versions(self, members: Iterable[MemberEntry]) -> None:
         """Raise Refused unless each live member's protocol versions are compatible with ours (memberlist's rule)."""
         ours = self.local.versions
-        for known in members:
-            theirs = known.alive.versions
-            if known.state <= MemberState.SUSPECT and not (_supports(ours, theirs) and _supports(theirs, ours)):
-                text = f"{known.alive.node} speaks versions {list(theirs)} of the protocol, this one {list(ours)}"
+        for entry in members:
+            theirs = entry.alive.versions
+            if entry.state <= MemberState.SUSPECT and not (_supports(ours, theirs) and _supports(theirs, ours)):
+                text = f"{entry.alive.node} speaks versions {list(theirs)} of the protocol, this one {list(ours)}"
                 raise Refused("incompatible", text)
 
     def leave(self, now: float) -> None:

@@ -50,7 +50,7 @@ class _Relay:
     ping: bytes
     to: Address
     repeat_at: float
-    asker: Address
+    requester: Address
     seq: int  # the requester's sequence number
     nack: bool
     deadline: float  # first for sending the nack, then for forwarding a late ack
@@ -105,7 +105,7 @@ class Prober:
             relay = self._late_relays[seq] = self._relays.pop(seq)
             relay.deadline = now + self._timings.probe_interval
             if relay.nack:
-                self._outbox.post(wire.encode(Nack(relay.seq)), relay.asker)
+                self._outbox.post(wire.encode(Nack(relay.seq)), relay.requester)
         for relay in self._relays.values():
             if now >= relay.repeat_at:
                 relay.repeat_at = now + self._timings.probe_repeat
@@ -130,7 +130,7 @@ class Prober:
         """Handle an ack: forward it if the probe was for another member, or else end our own probe."""
         relay = self._relays.pop(seq, None) or self._late_relays.pop(seq, None)
         if relay is not None:
-            self._outbox.post(wire.encode(Ack(relay.seq)), relay.asker)
+            self._outbox.post(wire.encode(Ack(relay.seq)), relay.requester)
         elif self._probe is not None and self._probe.seq == seq:
             self._health.change(-1)
             self._end_probe(self._probe, now)
@@ -150,15 +150,15 @@ class Prober:
             if len(probe.nacks) == probe.helpers and not self._health.score:
                 self._fail_probe(probe, now)  # every helper has failed, so there is nothing to wait for
 
-    def relay(self, message: IndirectPing, asker: Address, now: float) -> None:
+    def relay(self, message: IndirectPing, requester: Address, now: float) -> None:
         """Probe for another member. A repeated request gets the nack again, because the first must have been lost."""
         while _earliest_deadline(self._late_relays) <= now:
             del self._late_relays[next(iter(self._late_relays))]
-        if any((other.asker, other.seq) == (asker, message.seq) for other in self._relays.values()):
+        if any((other.requester, other.seq) == (requester, message.seq) for other in self._relays.values()):
             return
-        if any((other.asker, other.seq) == (asker, message.seq) for other in self._late_relays.values()):
+        if any((other.requester, other.seq) == (requester, message.seq) for other in self._late_relays.values()):
             if message.nack:
-                self._outbox.post_together([wire.encode(Nack(message.seq))], asker)
+                self._outbox.post_together([wire.encode(Nack(message.seq))], requester)
             return
         if len(self._relays) + len(self._late_relays) >= self._max_relays:
             self._count("gossip_busy", 1)
@@ -166,7 +166,7 @@ class Prober:
         seq = self._new_seq()
         ping, to = wire.encode(Ping(seq, message.node)), (message.target, message.port)
         repeat_at, deadline = now + self._timings.probe_repeat, now + _NACK_FRACTION * self._timings.probe_timeout
-        self._relays[seq] = _Relay(ping, to, repeat_at, asker, message.seq, message.nack, deadline)
+        self._relays[seq] = _Relay(ping, to, repeat_at, requester, message.seq, message.nack, deadline)
         self._outbox.post(ping, to)
 
     def _new_seq(self) -> int:

@@ -15,7 +15,7 @@ from typing import Any, NamedTuple
 from appswitch.cluster import keys, serf, underlay
 from appswitch.cluster.ring import Ring, name_of
 from appswitch.cluster.serf import SerfSettings
-from appswitch.cluster.token import ADDRESSES, Token, encode, new_label
+from appswitch.cluster.token import MAX_ADDRESSES, Token, encode, new_label
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -101,7 +101,7 @@ class Membership:
 
     def token(self, own: Address, others: Sequence[Address]) -> str:
         """Return a token with which others can join. It lists this host's address first."""
-        members = tuple(dict.fromkeys([own, *others]))[:ADDRESSES]
+        members = tuple(dict.fromkeys([own, *others]))[:MAX_ADDRESSES]
         return encode(Token(self.label, self.ring.secret, members))
 
     def document(self) -> dict[str, Any]:
@@ -116,7 +116,7 @@ class Membership:
         return cls(
             str(document["name"]),
             str(document["label"]),
-            Ring.of(document["ring"]) if "ring" in document else Ring.founded(bytes.fromhex(document["secret"])),
+            Ring.of(document["ring"]) if "ring" in document else Ring.initial(bytes.fromhex(document["secret"])),
             str(document["interface"]),
             str(document["advertise"]),
             (int(ports[0]), int(ports[1])) if ports else None,
@@ -152,10 +152,10 @@ def resolve(
     has_key = token is not None and not token.pin  # otherwise an admin sends the key
     if saved is None:
         secret = token.secret if token is not None and has_key else keys.new_secret()
-        saved = Membership("", token.label if token else new_label(network), Ring.founded(secret))
+        saved = Membership("", token.label if token else new_label(network), Ring.initial(secret))
     elif token and has_key and not saved.secure and name_of(token.secret) not in (*saved.ring.known, saved.token_key):
         # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
-        saved = replace(saved, ring=Ring.founded(token.secret))  # the key was changed meanwhile
+        saved = replace(saved, ring=Ring.initial(token.secret))  # the key was changed meanwhile
     membership = replace(
         saved,
         name=spec.name or saved.name or default_name(),
@@ -211,7 +211,7 @@ def choose_addresses(membership: Membership, current: str = "") -> HostAddresses
         if membership.interface:
             bind = underlay.choose(membership.interface, addresses.assigned(), current)
         elif membership.seeds:
-            bind = underlay.towards(membership.seeds, current)
+            bind = underlay.source_address_for(membership.seeds, current)
         else:
             raise SwitchError(
                 "the address at which others reach this host is not known: name it, or its interface, with "

@@ -60,7 +60,7 @@ def test_programs_without_listeners_and_hosts_out_of_reach(hosts: Callable[..., 
 def test_a_host_that_misses_a_change_of_keys_is_named(
     monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    ring = Ring.founded(bytes(32)).add(b"n" * 32)
+    ring = Ring.initial(bytes(32)).add(b"n" * 32)
     silent = SimpleNamespace(name="silent", state=MemberState.SUSPECT, reachable=True)
     changes = key_changes.KeyChanges(
         ring, lambda _: None, {"silent": ring}, lambda: [silent], SimpleNamespace(count_of=len)

@@ -19,7 +19,7 @@ from appswitch.switch.router import joining
 from appswitch.switch.settings.spec import ClusterSpec
 
 SERF = SerfSettings(bytes(16), (bytes(32), bytes(16)), 7947, (("10.0.0.9", 7946),))
-NEW = Membership("a", "c1", Ring.founded(bytes(32)).add(bytes(16)), port_range=(1, 2), seeds=(("10.0.0.1", 7942),))
+NEW = Membership("a", "c1", Ring.initial(bytes(32)).add(bytes(16)), port_range=(1, 2), seeds=(("10.0.0.1", 7942),))
 NEW = replace(NEW, serf=SERF)
 
 
@@ -30,7 +30,7 @@ def test_there_and_back() -> None:
 def test_what_was_remembered_when_a_cluster_had_one_key() -> None:
     document = NEW.document() | {"secret": bytes(32).hex()}
     del document["ring"]
-    assert Membership.of(document).ring == Ring.founded(bytes(32))
+    assert Membership.of(document).ring == Ring.initial(bytes(32))
 
 
 def test_what_the_first_release_remembered() -> None:
@@ -47,7 +47,7 @@ def test_what_the_first_release_remembered() -> None:
         "serf": None,
     }
     found = Membership.of(document)
-    assert found.ring == Ring.founded(bytes(32))
+    assert found.ring == Ring.initial(bytes(32))
     assert (found.wear, address_range.of_cluster(found.label)) == ({}, IPv4Network("100.64.0.0/10"))
     assert document.items() <= json.loads(json.dumps(found.document())).items()
 
@@ -85,7 +85,7 @@ def test_a_damaged_file_says_how_to_recover(tmp_path: Path, damage: dict) -> Non
 
 def test_the_token_of_the_first_join_never_replaces_later_keys() -> None:
     request = ClusterSpec.from_request({"token": NEW.token(("127.0.0.1", 7942), []), "interface": "127.0.0.1"})
-    rotated = replace(membership.resolve(request, None, lambda: "a"), ring=Ring.founded(b"k" * 32))
+    rotated = replace(membership.resolve(request, None, lambda: "a"), ring=Ring.initial(b"k" * 32))
     assert membership.resolve(request, rotated, str).continues(rotated)
     assert not membership.resolve(request, replace(rotated, token_key=""), str).continues(rotated)
 

@@ -28,7 +28,7 @@ class Host:
 
     def start(self, chance):
         self.mirror = Mirror(self.table, self.name, chance, self.refuse, self.rings.append)
-        self.mirror.compare()
+        self.mirror.publish_all()
 
     def refuse(self):
         self.refused += 1
@@ -39,7 +39,7 @@ class Host:
 
     def hear(self, broadcasts):
         for broadcast in broadcasts:
-            self.mirror.message(broadcast)
+            self.mirror.on_broadcast(broadcast)
         self.write()
 
     def sync(self, other):

@@ -45,9 +45,9 @@ def test_each_field_of_a_service_is_checked() -> None:
     right, *wrong = map(pack, versions(SERVICE))
     assert rows.service("b", SERVICE_KEY, right).name == "web"
     for key, value in [(CLAIMS_KEY, right), *((SERVICE_KEY, value) for value in wrong)]:
-        with pytest.raises(rows.Malformed):
+        with pytest.raises(rows.MalformedRow):
             rows.service("b", key, value)
-    with pytest.raises(rows.Malformed, match="not msgpack"):
+    with pytest.raises(rows.MalformedRow, match="not msgpack"):
         rows.service("b", SERVICE_KEY, right[:-1])
 
 
@@ -55,23 +55,23 @@ def test_each_field_of_a_claim_is_checked() -> None:
     right, *wrong = versions(CLAIM)
     assert [claim.name for claim in rows.claims("b", CLAIMS_KEY, pack([right]))] == ["web"]
     for value in ["", [right] * 4097, *([claim] for claim in wrong)]:
-        with pytest.raises(rows.Malformed):
+        with pytest.raises(rows.MalformedRow):
             rows.claims("b", CLAIMS_KEY, pack(value))
-    with pytest.raises(rows.Malformed):
+    with pytest.raises(rows.MalformedRow):
         rows.claims("b", SERVICE_KEY, pack([right]))
 
 
 def test_each_field_of_a_message_is_checked() -> None:
-    fields = [[CHANGE, HEAD, 99], ["b", "", b"b", "b" * (wire.NAME + 1)], [*NUMBER, 0], NUMBER, [[[b"k", b"v"]], 1]]
+    fields = [[CHANGE, HEAD, 99], ["b", "", b"b", "b" * (wire.MAX_NAME + 1)], [*NUMBER, 0], NUMBER, [[[b"k", b"v"]], 1]]
     right, *wrong = map(pack, versions(fields))
     assert wire.read_message(right)[:4] == (CHANGE, "b", 1, 1)
     for message in wrong:
-        with pytest.raises(wire.Malformed):
+        with pytest.raises(wire.MalformedUpdate):
             wire.read_message(message)
 
 
 def test_rows_that_are_replaced_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "BYTES", 1500)
+    monkeypatch.setattr(replica, "MAX_BYTES", 1500)
     here = Replica("a", 1)
     here.alive("b")
     for seq in (1, 2):
@@ -83,28 +83,28 @@ def test_a_message_that_comes_twice_is_no_reason_to_ask_its_host() -> None:
     here = Replica("a", 1)
     here.alive("b")
     [message] = Replica("b", 5).change({b"k": b"v"}).broadcasts
-    here.message(message)
-    here.message(message)
+    here.on_broadcast(message)
+    here.on_broadcast(message)
     assert not here.behind()
-    here.message(pack([HEAD, "b", 4, 1]))
+    here.on_broadcast(pack([HEAD, "b", 4, 1]))
     assert list(here.behind()) == ["b"]
 
 
 def test_news_is_passed_on_once() -> None:
     here, head = Replica("a", 1), pack([HEAD, "b", 5, 3])
-    assert [here.message(head).broadcasts for _ in range(2)] == [[head], []]
+    assert [here.on_broadcast(head).broadcasts for _ in range(2)] == [[head], []]
 
 
 def test_a_host_outdoes_a_message_of_its_earlier_start() -> None:
     here = Replica("a", 1)
-    assert here.message(pack([HEAD, "a", 5, 3])).broadcasts == [here.head()]
+    assert here.on_broadcast(pack([HEAD, "a", 5, 3])).broadcasts == [here.head()]
     assert here.version("a") > (5, 3)
 
 
 def test_states_are_read_up_to_their_limits() -> None:
-    state = ["b", 1, 1, [[b"k", bytes(wire.VALUE)]]]
+    state = ["b", 1, 1, [[b"k", bytes(wire.MAX_VALUE)]]]
     assert len(wire.read_states(pack([state] * 2), 1, 9)) == 2
-    with pytest.raises(wire.Malformed, match="more than 1 hosts"):
+    with pytest.raises(wire.MalformedUpdate, match="more than 1 hosts"):
         wire.read_states(pack([state] * 3), 1, 9)
 
 
@@ -115,6 +115,6 @@ def test_a_keys_wear_is_told_in_steps_and_heard(tmp_path: Path) -> None:
     with contextlib.closing(Table(str(tmp_path / "table"))) as table:
         mirror = Mirror(table, "a", 1, pytest.fail, pytest.fail, here.merge)
         mirror.alive("b")
-        mirror.message(pack([CHANGE, "b", 1, 1, [[rows.WEAR, pack(["key", step])]]]))
+        mirror.on_broadcast(pack([CHANGE, "b", 1, 1, [[rows.KEY_USAGE, pack(["key", step])]]]))
         mirror.write()
     assert here.count_of("key") == step

@@ -35,7 +35,7 @@ def test_rows_and_claims_arrive_as_they_are_written(hosts):
 
 def test_keys_come_to_other_hosts_by_news_and_by_states(hosts):
     a, b = hosts
-    ring = Ring.founded(bytes(32))
+    ring = Ring.initial(bytes(32))
     b.hear(a.mirror.set_ring(ring))
     assert b.rings == [ring]
     later = ring.add(bytes(range(32)))

@@ -3,7 +3,15 @@
 import math
 import random
 
-from appswitch.cluster.repair import ASKED, FETCH, FETCH_MOST, GREET, WANTED, Ask, Repair
+from appswitch.cluster.repair import (
+    FETCH_DELAY,
+    JOIN_DELAY,
+    MAX_FETCH_DELAY,
+    MAX_PEERS,
+    MAX_WANTED,
+    Repair,
+    RepairRequest,
+)
 from appswitch.cluster.replica import Replica
 
 
@@ -18,15 +26,15 @@ def made(hosts: int) -> tuple[Replica, Repair]:
 
 def heard_of(replica: Replica, *hosts: str) -> None:
     for host in hosts:
-        replica.message(Replica(host, 7 << 32).head())
+        replica.on_broadcast(Replica(host, 7 << 32).head())
 
 
 def test_what_may_still_come_is_not_fetched() -> None:
     replica, repair = made(3)
     heard_of(replica, "h1")
-    repair.look(10.0)
+    repair.check(10.0)
     due = repair.due()
-    assert 10.0 < due <= 10.0 + FETCH
+    assert 10.0 < due <= 10.0 + FETCH_DELAY
     author = Replica("h1", 7 << 32)
     author.change({b"k": b"v"})
     replica.merge(author.states())
@@ -37,8 +45,8 @@ def test_what_may_still_come_is_not_fetched() -> None:
 def test_rows_are_fetched_from_their_author_then_from_others_and_ever_more_rarely() -> None:
     replica, repair = made(3)
     heard_of(replica, "h1")
-    repair.look(0.0)
-    asked: list[Ask] = []
+    repair.check(0.0)
+    asked: list[RepairRequest] = []
     waits, now = [], 0.0
     for _ in range(40):
         waits.append(repair.due() - now)
@@ -46,23 +54,23 @@ def test_rows_are_fetched_from_their_author_then_from_others_and_ever_more_rarel
         [ask] = repair.tick(now)
         asked.append(ask)
     wanted = {"h1": bytes(16)}
-    assert asked[0] == Ask("h1", wanted)
-    assert asked[2::2] == [Ask("h1")] * 19, "it is told what is said of it"
-    assert {ask.whom for ask in asked[1::2]} == {"h0", "h1", "h2"}
+    assert asked[0] == RepairRequest("h1", wanted)
+    assert asked[2::2] == [RepairRequest("h1")] * 19, "it is told what is said of it"
+    assert {ask.member for ask in asked[1::2]} == {"h0", "h1", "h2"}
     assert all(ask.wanted == wanted for ask in asked[1::2])
-    assert max(waits) <= FETCH_MOST
-    assert waits[9] >= FETCH_MOST / 2
+    assert max(waits) <= MAX_FETCH_DELAY
+    assert waits[9] >= MAX_FETCH_DELAY / 2
 
 
 def test_many_are_fetched_from_one_then_a_few_from_themselves() -> None:
     replica, repair = made(600)
     heard_of(replica, *(f"h{number}" for number in range(500)))
-    repair.look(0.0)
+    repair.check(0.0)
     [ask] = repair.tick(repair.due())
-    assert len(ask.wanted) == WANTED
+    assert len(ask.wanted) == MAX_WANTED
     asks = repair.tick(repair.due())
-    assert [list(ask.wanted) for ask in asks] == [[ask.whom] for ask in asks]
-    assert len(asks) == ASKED
+    assert [list(ask.wanted) for ask in asks] == [[ask.member] for ask in asks]
+    assert len(asks) == MAX_PEERS
 
 
 def test_as_long_as_it_goes_on_well_no_time_is_lost() -> None:
@@ -74,14 +82,14 @@ def test_as_long_as_it_goes_on_well_no_time_is_lost() -> None:
         author.change({b"k": b"v"})
         knowing.alive(f"h{number}")
         knowing.merge(author.states())
-    replica.told(knowing.versions())
+    replica.on_peer_versions(knowing.versions())
     now = 0.0
-    repair.look(now)
+    repair.check(now)
     while replica.behind():
         now = repair.due()
         for ask in repair.tick(now):
             replica.merge(knowing.part(ask.wanted))
-    assert now <= 2 * FETCH * (1500 / WANTED + 1)
+    assert now <= 2 * FETCH_DELAY * (1500 / MAX_WANTED + 1)
 
 
 def test_a_newcomer_that_tells_its_rows_is_not_asked() -> None:
@@ -89,9 +97,9 @@ def test_a_newcomer_that_tells_its_rows_is_not_asked() -> None:
     replica.alive("new")
     repair.joined("new", 5.0)
     due = repair.due()
-    assert 5.0 < due <= 5.0 + GREET
+    assert 5.0 < due <= 5.0 + JOIN_DELAY
     [told] = Replica("new", 7 << 32).change({b"k": b"v"}).broadcasts
-    replica.message(told)
+    replica.on_broadcast(told)
     assert replica.rows("new") == {b"k": b"v"}, "its first change is all that it has"
     assert replica.behind() == []
     assert repair.tick(due) == []
@@ -103,8 +111,8 @@ def test_of_many_that_come_back_a_few_are_asked() -> None:
         repair.joined(f"h{number}", 5.0)
     repair.gone("h7")
     asks = repair.tick(repair.due())
-    assert len(asks) == len({ask.whom for ask in asks}) == ASKED
-    assert asks == [Ask(ask.whom) for ask in asks]
-    assert "h7" not in {ask.whom for ask in asks}
+    assert len(asks) == len({ask.member for ask in asks}) == MAX_PEERS
+    assert asks == [RepairRequest(ask.member) for ask in asks]
+    assert "h7" not in {ask.member for ask in asks}
     assert repair.due() == math.inf
     assert repair.tick(1e6) == []

@@ -70,7 +70,7 @@ class Network(RuleBasedStateMachine):
     def deliver(self, data: st.DataObject, name: str) -> None:
         if self.sent:
             number = data.draw(st.integers(0, len(self.sent) - 1))
-            self.sent += self.hosts[name].take(self.hosts[name].replica.message(self.sent[number]))
+            self.sent += self.hosts[name].take(self.hosts[name].replica.on_broadcast(self.sent[number]))
 
     @rule(one=st.sampled_from(HOSTS), other=st.sampled_from(HOSTS))
     def sync(self, one: str, other: str) -> None:
@@ -89,8 +89,8 @@ class Network(RuleBasedStateMachine):
         first, second = self.hosts[one], self.hosts[other]
         ours, theirs = first.replica.versions(), second.replica.versions()
         differing = {host for host in ours | theirs if ours.get(host) != theirs.get(host)}
-        self.sent += first.take(first.replica.told({h: v for h, v in theirs.items() if h in differing}))
-        self.sent += second.take(second.replica.told({h: v for h, v in ours.items() if h in differing}))
+        self.sent += first.take(first.replica.on_peer_versions({h: v for h, v in theirs.items() if h in differing}))
+        self.sent += second.take(second.replica.on_peer_versions({h: v for h, v in ours.items() if h in differing}))
 
     @rule(one=st.sampled_from(HOSTS), other=st.sampled_from(HOSTS))
     def fetch(self, one: str, other: str) -> None:
@@ -98,9 +98,9 @@ class Network(RuleBasedStateMachine):
         if one == other:
             return
         first, second = self.hosts[one], self.hosts[other]
-        wanted = {host: first.replica.packed(host) for host in first.replica.behind()}
+        wanted = {host: first.replica.packed_version(host) for host in first.replica.behind()}
         part = second.replica.part(wanted)
-        self.sent += second.take(second.replica.told(wanted))
+        self.sent += second.take(second.replica.on_peer_versions(wanted))
         self.sent += first.take(first.replica.merge(part))
 
     @rule(at=st.sampled_from(HOSTS), other=st.sampled_from(HOSTS), there=st.booleans())
@@ -149,7 +149,7 @@ class TestConvergence(Network.TestCase):
 class Careless(Replica):
     """Applies changes as they come: what the numbers are for."""
 
-    def message(self, payload: bytes) -> Effects:
+    def on_broadcast(self, payload: bytes) -> Effects:
         kind, host, epoch, seq, part = wire.read_message(payload)
         effects = Effects()
         state = self._state(host)
@@ -165,7 +165,7 @@ class Impostor(Replica):
     """Believes what others say of its own rows."""
 
     def merge(self, states: bytes) -> Effects:
-        for host, epoch, seq, rows in wire.read_states(states, replica.HOSTS, replica.ROWS):
+        for host, epoch, seq, rows in wire.read_states(states, replica.MAX_HOSTS, replica.MAX_ROWS):
             state = self._state(host)
             if host == self._me and (epoch, seq) > state.version and rows is not None:
                 state.rows = rows
@@ -202,7 +202,7 @@ def test_a_bomb_is_refused_before_it_goes_off() -> None:
             with pytest.raises(replica.Malformed):
                 ours.merge(bomb)
             with pytest.raises(replica.Malformed):
-                ours.message(bomb[: 1 << 16])
+                ours.on_broadcast(bomb[: 1 << 16])
         _, peak = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()
@@ -211,9 +211,9 @@ def test_a_bomb_is_refused_before_it_goes_off() -> None:
 
 
 def test_what_others_say_of_others_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "ROWS", 20)
-    monkeypatch.setattr(replica, "BYTES", 2000)
-    monkeypatch.setattr(replica, "WAITING_ALL", 5)
+    monkeypatch.setattr(replica, "MAX_ROWS", 20)
+    monkeypatch.setattr(replica, "MAX_BYTES", 2000)
+    monkeypatch.setattr(replica, "MAX_WAITING_TOTAL", 5)
     ours = Replica("a", 1)
 
     def states(host: str, rows: int, size: int) -> bytes:
@@ -225,18 +225,18 @@ def test_what_others_say_of_others_is_bounded(monkeypatch: pytest.MonkeyPatch) -
             ours.merge(states("c", rows, size))
     ours.merge(states("c", 5, 1))
     with pytest.raises(replica.Malformed):
-        ours.message(wire.pack([1, "d", 1, 1, [[b"k", b"v"]]]))
+        ours.on_broadcast(wire.pack([1, "d", 1, 1, [[b"k", b"v"]]]))
     # What goes makes room, and what is told anew does not count twice.
-    ours.message(wire.pack([1, "c", 1, 2, [[b"0", None], [b"1", None]]]))
+    ours.on_broadcast(wire.pack([1, "c", 1, 2, [[b"0", None], [b"1", None]]]))
     ours.merge(wire.pack([["b", 1, 2, [[b"%d" % row, b""] for row in range(17)]]]))
     ours.merge(wire.pack([["e", 1, 1, []]]))
     for seq in range(5, 50):
-        ours.message(wire.pack([1, "e", 1, seq, []]))
+        ours.on_broadcast(wire.pack([1, "e", 1, seq, []]))
     assert ours._waiting == 5
     assert sum(len(state.waiting) for state in ours._states.values()) == 5
-    assert ours.message(wire.pack([2, "f", 1, 1])).broadcasts
+    assert ours.on_broadcast(wire.pack([2, "f", 1, 1])).broadcasts
     with pytest.raises(replica.Malformed, match="more than 2048 bytes"):
-        ours.message(wire.pack([1, "e", 1, 60, [[b"k", bytes(2048)]]]))
+        ours.on_broadcast(wire.pack([1, "e", 1, 60, [[b"k", bytes(2048)]]]))
 
 
 STATES = st.lists(
@@ -277,13 +277,13 @@ def test_changes_that_come_too_early_wait_for_those_before_them() -> None:
     b.merge(a.states())
     first, second, third = (a.change({b"k": value}).broadcasts[0] for value in (b"1", b"2", b"3"))
     for early in (third, second):
-        effects = b.message(early)
+        effects = b.on_broadcast(early)
         assert effects.rows == {}
         assert effects.broadcasts == [early]
         assert b.behind() == ["a"]
-    assert b.message(first).rows == {"a": {b"k": b"3"}}
+    assert b.on_broadcast(first).rows == {"a": {b"k": b"3"}}
     assert b.behind() == []
-    assert b.message(second) == Effects()
+    assert b.on_broadcast(second) == Effects()
 
 
 def test_a_restarted_author_does_not_make_its_rows_blink() -> None:
@@ -293,7 +293,7 @@ def test_a_restarted_author_does_not_make_its_rows_blink() -> None:
     b.merge(a.states())
     again = Replica("a", first_epoch(a.epoch, 2))
     for news in again.change({b"k": b"1", b"l": b"2"}).broadcasts:
-        assert b.message(news).rows == {}
+        assert b.on_broadcast(news).rows == {}
     assert b.behind() == ["a"]
     assert b.merge(again.states()).rows == {"a": {b"l": b"2"}}
 
@@ -304,13 +304,13 @@ def test_a_start_that_knows_of_none_before_outdoes_it_when_it_hears() -> None:
     old.change({b"old": b"1"})
     b.merge(old.states())
     for news in new.change({b"new": b"1"}).broadcasts:
-        b.message(news)
+        b.on_broadcast(news)
     assert b.behind() == ["a"]  # it doubts: the sync tells the new one
     told = new.merge(b.states()).broadcasts
     b.merge(new.states())
     assert b.rows("a") == new.rows("a") == {b"new": b"1"}
     for news in told:
-        assert b.message(news) == Effects()
+        assert b.on_broadcast(news) == Effects()
 
 
 def test_rows_too_large_for_datagrams_are_announced_and_come_by_sync() -> None:
@@ -322,12 +322,12 @@ def test_rows_too_large_for_datagrams_are_announced_and_come_by_sync() -> None:
         broadcasts = a.change(changes).broadcasts
         assert len(broadcasts) == 1
         assert len(broadcasts[0]) < 100
-        assert b.message(broadcasts[0]).broadcasts == broadcasts
+        assert b.on_broadcast(broadcasts[0]).broadcasts == broadcasts
         assert b.behind() == ["a"]
         b.merge(a.states())
         assert b.rows("a") == a.rows("a")
     few = a.change(dict.fromkeys(list(many)[:50], b"")).broadcasts
-    assert all(len(broadcast) <= replica.DATAGRAM + 200 for broadcast in few)
+    assert all(len(broadcast) <= replica.MAX_CHANGE_SIZE + 200 for broadcast in few)
 
 
 def test_the_rows_of_a_host_that_is_gone_go_and_come_back_with_it() -> None:
@@ -348,7 +348,7 @@ def test_the_rows_of_a_host_that_is_gone_go_and_come_back_with_it() -> None:
 
 
 def test_what_is_forgotten_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
-    for name, most in (("HOSTS", 3), ("WAITING_ALL", 2), ("ROWS", 3), ("BYTES", 10)):
+    for name, most in (("MAX_HOSTS", 3), ("MAX_WAITING_TOTAL", 2), ("MAX_ROWS", 3), ("MAX_BYTES", 10)):
         monkeypatch.setattr(replica, name, most)
     one = Replica("one", 1)
     for name in ("a", "b", "c"):
@@ -360,13 +360,13 @@ def test_what_is_forgotten_leaves_room_for_others(monkeypatch: pytest.MonkeyPatc
         author.change({b"k1": b"w"})
         early = [author.change({b"k1": b"%d" % number}).broadcasts[0] for number in range(2)]
         for message in early:
-            one.message(message)
+            one.on_broadcast(message)
         assert sorted(one._states[name].waiting) == [3, 4], "both wait for the one that was lost"
         one.forget_all_but({"one"})
 
 
 def test_a_host_with_more_than_a_part_is_told_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "PART", 100)
+    monkeypatch.setattr(replica, "MAX_FETCH_SIZE", 100)
     ours, other = Replica("me", 1 << 32), Replica("other", 2 << 32)
     for name, size in (("small", 10), ("large", 500)):
         author = Replica(name, 3 << 32)
@@ -376,7 +376,7 @@ def test_a_host_with_more_than_a_part_is_told_alone(monkeypatch: pytest.MonkeyPa
         ours.merge(author.states())
     other.merge(ours.part({"small": bytes(16), "large": bytes(16)}))
     assert (len(other.rows("small")), other.behind()) == (1, ["large"])
-    other.merge(ours.part({"large": other.packed("large")}))
+    other.merge(ours.part({"large": other.packed_version("large")}))
     assert other.rows("large") == {b"k": bytes(500)}
 
 
@@ -391,7 +391,7 @@ JUNK = st.recursive(
 def test_anything_else_is_malformed_and_changes_nothing(junk: object, raw: bytes) -> None:
     one = Replica("a", 1)
     for data in (raw, wire.pack(junk)):
-        for take in (one.message, one.merge):
+        for take in (one.on_broadcast, one.merge):
             try:
                 take(data)
             except Malformed:
@@ -400,22 +400,22 @@ def test_anything_else_is_malformed_and_changes_nothing(junk: object, raw: bytes
 
 
 def test_a_flood_of_hosts_or_early_changes_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replica, "HOSTS", 10)
-    monkeypatch.setattr(replica, "WAITING", 10)
+    monkeypatch.setattr(replica, "MAX_HOSTS", 10)
+    monkeypatch.setattr(replica, "MAX_WAITING", 10)
     one, author = Replica("a", 1), Replica("b", 1)
     one.alive("b")
     one.merge(author.states())
     for number in range(30):
         message = author.change({b"k": b"%d" % number}).broadcasts[0]
         if number:
-            one.message(message)
+            one.on_broadcast(message)
     assert len(one._states["b"].waiting) == 10
     one.merge(author.states())
     assert one.rows("b") == author.rows("b")
     for number in range(8):
-        one.message(wire.pack([2, f"h{number}", 1, 1]))
+        one.on_broadcast(wire.pack([2, f"h{number}", 1, 1]))
     with pytest.raises(Malformed, match="more than 10 hosts"):
-        one.message(wire.pack([2, "one too many", 1, 1]))
+        one.on_broadcast(wire.pack([2, "one too many", 1, 1]))
 
 
 def test_as_many_hosts_as_the_gossip_has_members() -> None:
@@ -423,28 +423,28 @@ def test_as_many_hosts_as_the_gossip_has_members() -> None:
     for number in range(GossipLimits().members - 1):
         one.alive(f"h{number}")
     with pytest.raises(Malformed, match="more than"):
-        one.message(wire.pack([2, "one too many", 1, 1]))
+        one.on_broadcast(wire.pack([2, "one too many", 1, 1]))
 
 
 def test_a_part_is_what_is_later_and_no_more_than_fits(monkeypatch: pytest.MonkeyPatch) -> None:
     ours, other = Replica("me", 1 << 32), Replica("other", 2 << 32)
-    monkeypatch.setattr(replica, "PART", 100)
+    monkeypatch.setattr(replica, "MAX_FETCH_SIZE", 100)
     for name in ("a", "b", "c"):
         author = Replica(name, 3 << 32)
         author.change({b"k": bytes(60)})
         for one in (ours, other):
             one.alive(name)
         ours.merge(author.states())
-    known = ours.packed("c")
+    known = ours.packed_version("c")
     wanted = {"nobody": bytes(16), "c": known, "a": bytes(16), "b": bytes(16)}
     part = ours.part(wanted)
     assert len(part) < 150
     other.merge(part)
     assert other.rows("a") == {b"k": bytes(60)}
     assert other.behind() == ["c", "b"], "c was said to be known, b did not fit"
-    other.merge(ours.part({name: other.packed(name) for name in other.behind()}))
+    other.merge(ours.part({name: other.packed_version(name) for name in other.behind()}))
     assert other.behind() == ["b"], "whose turn is next"
-    other.merge(ours.part({"b": other.packed("b")}))
+    other.merge(ours.part({"b": other.packed_version("b")}))
     assert other.behind() == []
 
 
@@ -452,7 +452,7 @@ def test_a_part_is_what_is_later_and_no_more_than_fits(monkeypatch: pytest.Monke
 def test_versions_that_are_none(version: bytes) -> None:
     ours = Replica("me", 1 << 32)
     with pytest.raises(Malformed):
-        ours.told({"a": version})
+        ours.on_peer_versions({"a": version})
     assert ours.behind() == []
 
 
@@ -461,6 +461,6 @@ def test_a_first_change_stands_for_all_rows_only_of_a_host_that_is_unknown() -> 
     ours.alive("a")
     ours.merge(Replica("a", 4 << 32).states())
     [told] = again.change({b"k": b"v"}).broadcasts
-    ours.message(told)
+    ours.on_broadcast(told)
     assert ours.rows("a") == {}
     assert ours.behind() == ["a"]

@@ -9,10 +9,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.cluster import rows
-from appswitch.cluster.ring import MOST, REMOVED, KeyRefused, Ring, name_of, parse
+from appswitch.cluster.ring import MAX_KEYS, MAX_REMOVED, KeyRefused, Ring, name_of, parse
 
 OLD, NEW = bytes(32), bytes(range(32))
-SECRETS = [bytes([number]) * (16, 24, 32)[number % 3] for number in range(2 * MOST)]
+SECRETS = [bytes([number]) * (16, 24, 32)[number % 3] for number in range(2 * MAX_KEYS)]
 
 
 def changed(ring: Ring, action: str, secret: bytes) -> Ring:
@@ -24,7 +24,7 @@ def changed(ring: Ring, action: str, secret: bytes) -> Ring:
 
 
 CHANGES = st.tuples(st.sampled_from(["add", "use", "remove"]), st.sampled_from(SECRETS))
-RINGS = st.lists(CHANGES, max_size=30).map(lambda changes: _after(Ring.founded(SECRETS[0]), changes))
+RINGS = st.lists(CHANGES, max_size=30).map(lambda changes: _after(Ring.initial(SECRETS[0]), changes))
 
 
 def _after(ring: Ring, changes: list[tuple[str, bytes]]) -> Ring:
@@ -34,7 +34,7 @@ def _after(ring: Ring, changes: list[tuple[str, bytes]]) -> Ring:
 
 
 def test_a_key_is_added_used_and_the_old_one_removed() -> None:
-    ring = Ring.founded(OLD)
+    ring = Ring.initial(OLD)
     assert ring.secrets == [OLD]
     ring = ring.add(NEW)
     assert ring.secrets == [OLD, NEW]
@@ -53,16 +53,16 @@ def test_a_key_is_added_used_and_the_old_one_removed() -> None:
         (lambda ring: ring.use("0" * 12), "unknown key '0{12}'"),
         (lambda ring: ring.remove("../"), "unknown key '../'"),
         (lambda ring: ring.remove(ring.primary), "the primary key"),
-        (lambda ring: _after(ring, [("add", secret) for secret in SECRETS]).add(NEW), f"there are {MOST} keys"),
+        (lambda ring: _after(ring, [("add", secret) for secret in SECRETS]).add(NEW), f"there are {MAX_KEYS} keys"),
     ],
 )
 def test_what_cannot_be_done_is_said_in_a_sentence(change, words) -> None:
     with pytest.raises(KeyRefused, match=words):
-        change(Ring.founded(OLD))
+        change(Ring.initial(OLD))
 
 
 def test_who_was_away_does_not_bring_a_removed_key_back() -> None:
-    before = Ring.founded(OLD).add(NEW)
+    before = Ring.initial(OLD).add(NEW)
     after = before.use(name_of(NEW)).remove(name_of(OLD))
     assert before.merge(after) == after.merge(before) == after
     # Nor does it with a key of its own, which everybody takes up.
@@ -71,7 +71,7 @@ def test_who_was_away_does_not_bring_a_removed_key_back() -> None:
 
 
 def test_a_key_chosen_here_and_removed_there_is_kept() -> None:
-    both = Ring.founded(OLD).add(NEW)
+    both = Ring.initial(OLD).add(NEW)
     here, there = both.use(name_of(NEW)), both.remove(name_of(NEW))
     for merged in (here.merge(there), there.merge(here)):
         assert merged.secrets == [NEW, OLD]
@@ -83,8 +83,8 @@ def test_merging_is_commutative_and_idempotent_and_never_without_a_primary(one: 
     assert merged == other.merge(one)
     assert merged.merge(one) == merged == merged.merge(other) == merged.merge(merged)
     assert merged.secret == merged.secrets[0]
-    assert len(merged.names) <= MOST
-    assert len(merged.known) <= MOST + REMOVED
+    assert len(merged.names) <= MAX_KEYS
+    assert len(merged.known) <= MAX_KEYS + MAX_REMOVED
 
 
 @given(
@@ -93,7 +93,7 @@ def test_merging_is_commutative_and_idempotent_and_never_without_a_primary(one: 
     )
 )
 def test_hosts_that_change_and_tell_in_any_order_agree(events) -> None:
-    hosts = [Ring.founded(SECRETS[0])] * 4
+    hosts = [Ring.initial(SECRETS[0])] * 4
     for host, event in events:
         hosts[host] = hosts[host].merge(hosts[event]) if isinstance(event, int) else changed(hosts[host], *event)
         assert hosts[host].secret
@@ -111,7 +111,7 @@ def test_there_and_back(ring: Ring) -> None:
 
 
 def test_no_secret_shows_by_accident() -> None:
-    ring = Ring.founded(NEW)
+    ring = Ring.initial(NEW)
     assert NEW.hex() not in repr(ring)
     assert repr(NEW) not in repr(ring)
     assert ring.primary not in NEW.hex()
@@ -132,7 +132,7 @@ def test_what_is_no_ring_is_refused(document) -> None:
         packed = msgpack.packb(document)
     except OverflowError:
         return
-    with pytest.raises(rows.Malformed):
+    with pytest.raises(rows.MalformedRow):
         rows.ring(packed)
 
 
@@ -146,13 +146,13 @@ def test_what_is_no_ring_is_refused(document) -> None:
         {"keys": [[name_of(OLD), 0, NEW.hex()]]},
         {"keys": [[name_of(OLD), 0, None]]},
         {"keys": [[name_of(OLD), True, OLD.hex()]]},
-        {"keys": [[name_of(OLD), 0, OLD.hex()]] * (MOST + REMOVED + 1)},
+        {"keys": [[name_of(OLD), 0, OLD.hex()]] * (MAX_KEYS + MAX_REMOVED + 1)},
         {"keys": [[name_of(OLD), 0, OLD.hex()], [name_of(b"short"), 0, b"short".hex()]]},
     ],
 )
 def test_a_ring_that_is_not_right_is_refused(change) -> None:
     with pytest.raises(ValueError):
-        Ring.of(Ring.founded(OLD).document() | change)
+        Ring.of(Ring.initial(OLD).document() | change)
 
 
 @pytest.mark.parametrize("size", [16, 24, 32])

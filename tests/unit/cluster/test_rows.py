@@ -66,12 +66,12 @@ def test_claims_arrive(claims):
 
 def test_only_what_others_can_use_is_told():
     row = rows.service_of_key("", b"s" + bytes(27))
-    assert not rows.published(row)
+    assert not rows.is_published(row)
     row = dataclasses.replace(row, real=("10.0.0.1", 5), epoch=b"12345678")
-    assert rows.published(row)
-    assert not rows.published(dataclasses.replace(row, alone=True))
-    assert not rows.published(dataclasses.replace(row, epoch=b""))
-    assert not rows.published(dataclasses.replace(row, real=("", 0)))
+    assert rows.is_published(row)
+    assert not rows.is_published(dataclasses.replace(row, alone=True))
+    assert not rows.is_published(dataclasses.replace(row, epoch=b""))
+    assert not rows.is_published(dataclasses.replace(row, real=("", 0)))
 
 
 def test_rows_that_would_break_connections_are_refused():
@@ -87,16 +87,16 @@ def test_rows_that_would_break_connections_are_refused():
         {"tags": (("k", "ä" * (MAX_TAGS_SIZE // 2 + 1)),)},
         {"tags": tuple((f"k{number}", "v" * 100) for number in range(MAX_TAGS_SIZE // 100))},
     ):
-        with pytest.raises(rows.Malformed):
+        with pytest.raises(rows.MalformedRow):
             rows.service("b", key, rows.service_value(dataclasses.replace(row, **changes)))
 
 
 def test_how_worn_a_key_is():
-    assert rows.wear(rows.wear_value("a37702d74b3c", 5)) == ("a37702d74b3c", 5)
-    assert rows.wear(msgpack.packb(["a37702d74b3c", 5, "more"])) == ("a37702d74b3c", 5)
+    assert rows.key_usage(rows.key_usage_value("a37702d74b3c", 5)) == ("a37702d74b3c", 5)
+    assert rows.key_usage(msgpack.packb(["a37702d74b3c", 5, "more"])) == ("a37702d74b3c", 5)
     for told in (None, [], ["k"], ["k", -1], [5, 5], ["k", "5"], ["k", 2**63]):
-        with pytest.raises(rows.Malformed):
-            rows.wear(msgpack.packb(told))
+        with pytest.raises(rows.MalformedRow):
+            rows.key_usage(msgpack.packb(told))
 
 
 JUNK = st.recursive(
@@ -113,7 +113,7 @@ def test_a_field_that_is_not_right_makes_no_row(row, data):
     fields[place] = data.draw(JUNK)
     try:
         found = rows.service("b", rows.service_key(row), msgpack.packb(fields))
-    except rows.Malformed:
+    except rows.MalformedRow:
         return
     assert found.host == "b"
     assert rows.service("b", rows.service_key(row), rows.service_value(found)) == found
@@ -127,7 +127,7 @@ def test_junk_is_malformed(junk, raw, kind):
             for read in (rows.service, rows.claims):
                 try:
                     read("b", key, value)
-                except rows.Malformed:
+                except rows.MalformedRow:
                     pass
         assert rows.programs(value) >= 0
         rows.relay(value)
@@ -145,5 +145,5 @@ def test_later_versions_may_say_more():
     assert rows.relay(msgpack.packb({"relay": [*place.address, place.life, "more"]})) == place
     for told in (None, [], ["10.0.0.1", 0, place.life], ["here", 5, place.life], ["10.0.0.1", 5, b"short"]):
         assert rows.relay(msgpack.packb({"programs": 5, "relay": told})) is None
-    with pytest.raises(rows.Malformed):
+    with pytest.raises(rows.MalformedRow):
         rows.service("b", b"s" + bytes(27), msgpack.packb(fields[:-1]))

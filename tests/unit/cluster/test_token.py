@@ -11,7 +11,7 @@ from appswitch.cluster import token
 from appswitch.cluster.token import Token, TokenError
 
 ADDRESSES = st.lists(
-    st.tuples(st.ip_addresses().map(str), st.integers(0, 65535)), min_size=1, max_size=token.ADDRESSES
+    st.tuples(st.ip_addresses().map(str), st.integers(0, 65535)), min_size=1, max_size=token.MAX_ADDRESSES
 ).map(tuple)
 TOKENS = st.builds(
     Token,

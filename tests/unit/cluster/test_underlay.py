@@ -4,7 +4,7 @@ import socket
 
 import pytest
 
-from appswitch.cluster.underlay import NoAddress, choose, towards
+from appswitch.cluster.underlay import NoAddress, choose, source_address_for
 from appswitch.linux import addresses
 from appswitch.linux.addresses import InterfaceAddress
 
@@ -55,13 +55,13 @@ def test_the_family_stays():
     with pytest.raises(NoAddress, match=r"eth1 has no address of the family of 10\.0\.0\.1"):
         choose("eth1", THERE, "10.0.0.1")
     with pytest.raises(NoAddress):
-        towards([("127.0.0.1", 1)], "2001:db8::1")
+        source_address_for([("127.0.0.1", 1)], "2001:db8::1")
 
 
 def test_the_kernel_is_asked_for_a_source_address():
-    assert towards([("127.0.0.1", 1)]) == "127.0.0.1"
+    assert source_address_for([("127.0.0.1", 1)]) == "127.0.0.1"
     with pytest.raises(NoAddress, match="none is known"):
-        towards([])
+        source_address_for([])
 
 
 def test_the_kernel_tells_its_addresses_and_their_changes():

@@ -47,7 +47,7 @@ class Box:
     def open(self, box: bytes, context: bytes) -> bytes:
         return box[OVERHEAD:]
 
-    def open_by(self, box: bytes, context: bytes) -> tuple[bytes, None]:
+    def open_with_key(self, box: bytes, context: bytes) -> tuple[bytes, None]:
         return box[OVERHEAD:], None
 
 
@@ -55,7 +55,7 @@ class Box:
 def shortcuts() -> Iterator[None]:
     """Do once what would be the same for all hosts."""
     with (
-        mock.patch.object(core, "KeyRing", Box),
+        mock.patch.object(core, "SealingKeys", Box),
         mock.patch.object(wire, "decode", functools.lru_cache(1 << 16)(wire.decode)),
         mock.patch.object(replica_wire, "read_message", functools.lru_cache(1 << 14)(replica_wire.read_message)),
     ):

@@ -318,7 +318,7 @@ class World:
                     self._note(event.value, host, self.hosts[member.name].number if member.name in self.hosts else 0)
                     host.delegate.changed(member, event)
                 case PeerVersions(versions):
-                    host.delegate.told(versions)
+                    host.delegate.on_peer_versions(versions)
                 case MergeState(state, _):
                     if self.keep_events:
                         host.merged.append(state)

@@ -43,7 +43,7 @@ class Tables(Delegate):
         return self.replica.states()
 
     def message(self, payload: bytes) -> None:
-        self._take(self.replica.message(payload), relay=True)
+        self._take(self.replica.on_broadcast(payload), relay=True)
         self._follow()
 
     def merge(self, state: bytes) -> None:
@@ -57,7 +57,7 @@ class Tables(Delegate):
         return self.replica.part(wanted)
 
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
-        self._take(self.replica.told(versions), relay=False)
+        self._take(self.replica.on_peer_versions(versions), relay=False)
         self._follow()
 
     def changed(self, member: Member, event: MemberEvent) -> None:
@@ -87,7 +87,7 @@ class Tables(Delegate):
             world.do(host, host.core.broadcast(payload, world.clock(host), relay=relay))
 
     def _follow(self) -> None:
-        self._repair.look(self.world.now)
+        self._repair.check(self.world.now)
         self._arm()
 
     def _arm(self) -> None:
@@ -102,7 +102,7 @@ class Tables(Delegate):
         self._wake = math.inf
         for ask in self._repair.tick(self.world.now):
             self.asked += 1
-            self.world.exchange(self.host, ask.whom, ask.wanted)
+            self.world.exchange(self.host, ask.member, ask.wanted)
         self._arm()
 
     def _others(self) -> list[str]:

@@ -119,7 +119,7 @@ def test_different_items_have_different_digests(one: tuple[int, str, bytes], oth
 
 def test_places_that_clash_are_told_together(monkeypatch: pytest.MonkeyPatch) -> None:
     """Somebody may choose many names of one place: the tree ends all the same."""
-    monkeypatch.setattr("appswitch.gossip.digest._place", lambda realm, name: "abcdef01")
+    monkeypatch.setattr("appswitch.gossip.digest._path", lambda realm, name: "abcdef01")
     ours, theirs = many(3 * MAX_LEAF_ITEMS), many(3 * MAX_LEAF_ITEMS) | {(0, "host3"): b"other"}
     comparison, questions, _ = compared(ours, theirs)
     assert comparison.differing == differences(ours, theirs)

@@ -214,7 +214,7 @@ def take(member: Member, effects: list[Effect]) -> None:
     for effect in effects:
         match effect:
             case PeerVersions(told):
-                member.rows.told(told)
+                member.rows.on_peer_versions(told)
             case MergeState(state, _):
                 member.merged.append(state)
 

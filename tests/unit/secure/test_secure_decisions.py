@@ -137,7 +137,7 @@ def test_tokens():
 def test_what_an_admin_refuses_to_certify(tmp_path):
     admin, keys = (
         HostCredentials.create_authority(f"{tmp_path}/cluster", new_keys("test"), "a"),
-        Ring.founded(bytes(32)),
+        Ring.initial(bytes(32)),
     )
     signer, proof = Signer.generate(), enrollment.proof_of(keys.secret)
     request = certificates.make_request(signer, "b", bytes(32))

@@ -56,7 +56,7 @@ class ClusterKeys:
             hosts=lambda: sum(member.state != MemberState.LEFT for member in members.node.members()),
             apart=is_isolated,
             keep=lambda counts: send(messages.WearChanged(counts)),
-            tell=lambda key, count: replication.spread(mirror.set_wear(key, count)),
+            tell=lambda key, count: replication.spread(mirror.set_key_usage(key, count)),
         )
 
     def gossip_keys(self) -> tuple[bytes, ...]:

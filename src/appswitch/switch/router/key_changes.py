@@ -89,7 +89,7 @@ class KeyChanges:
 
     async def renew(self) -> None:
         """Have a later key seal: one that is there already, or a new one. KeyRefused when not all hosts can open it."""
-        if (name := self.ring.later) is None:
+        if (name := self.ring.newer_than_primary) is None:
             secret = new_secret()
             await self.answer("add", secret.hex(), force=False)
             name = name_of(secret)

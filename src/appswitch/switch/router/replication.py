@@ -58,7 +58,7 @@ class Replication:
 
     def begin(self) -> None:
         """Find what this host has to tell."""
-        self._first_news, self._first_epoch = self._mirror.compare(), self._mirror.replica.epoch
+        self._first_news, self._first_epoch = self._mirror.publish_all(), self._mirror.replica.epoch
 
     def announce(self) -> None:
         """Have everybody know our rows, or ask for those that are missing there."""
@@ -66,7 +66,7 @@ class Replication:
             self.spread(self._first_news)  # to those who know nothing of this host it is all they need
         if self._others():
             self._first_news = []
-        self.spread(self._mirror.compare() or [self._mirror.replica.head()])
+        self.spread(self._mirror.publish_all() or [self._mirror.replica.head()])
 
     def known_hosts(self) -> list[str]:
         """The other live members whose rows have been received."""
@@ -87,7 +87,7 @@ class Replication:
 
     def disinherit(self) -> None:
         """The rows of hosts that have not been heard of since the start go."""
-        self._mirror.disinherit()
+        self._mirror.drop_inherited()
         self._write()
 
     # the table -------------------------------------------------------------------------------------------
@@ -102,14 +102,14 @@ class Replication:
             pass
         except ValueError:
             self._refuse()
-        self.spread(self._mirror.changed(dict.fromkeys(found)))
+        self.spread(self._mirror.publish_changes(dict.fromkeys(found)))
         if not self._comparing:
             self._comparing = True
             asyncio.get_running_loop().call_later(_COMPARE, self._compare)
 
     def _compare(self) -> None:
         self._comparing = False
-        self.spread(self._mirror.compare())
+        self.spread(self._mirror.publish_all())
 
     def _write(self) -> None:
         if not self._writing:
@@ -136,7 +136,7 @@ class Replication:
 
     def user_message(self, payload: bytes) -> None:
         try:
-            self.spread(self._mirror.message(payload), relay=True)
+            self.spread(self._mirror.on_broadcast(payload), relay=True)
         except replica.Malformed as error:
             self._malformed(error)
         self._follow()
@@ -160,7 +160,7 @@ class Replication:
 
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         try:
-            self.spread(self._mirror.told(versions))
+            self.spread(self._mirror.on_peer_versions(versions))
         except replica.Malformed as error:
             self._malformed(error)
         self._follow()
@@ -192,7 +192,7 @@ class Replication:
     def _follow(self) -> None:
         """After whatever came in: write it, and see to what is missing."""
         self._write()
-        self._repair.look(asyncio.get_running_loop().time())
+        self._repair.check(asyncio.get_running_loop().time())
         self._arm_repair()
 
     def _arm_repair(self) -> None:
@@ -206,5 +206,5 @@ class Replication:
     def _on_repair(self) -> None:
         self._repair_timer = None
         for ask in self._repair.tick(asyncio.get_running_loop().time()):
-            self._start(self.node.fetch(ask.whom, ask.wanted) if ask.wanted else self.node.sync(ask.whom))
+            self._start(self.node.fetch(ask.member, ask.wanted) if ask.wanted else self.node.sync(ask.member))
         self._arm_repair()
