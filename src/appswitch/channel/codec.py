@@ -46,16 +46,16 @@ def encode(message: Message) -> tuple[bytes, list[int]]:
     """Return a message's JSON and its descriptors."""
     fds: list[int] = list(getattr(message, "fds", ()))
 
-    def plain(kind: Any, value: Any) -> Any:
+    def encode_value(kind: Any, value: Any) -> Any:
         if kind == Fd:
             fds.append(value)
             return len(fds) - 1
         if fields := _fields(kind):
-            return {name: _map(fields[name], getattr(value, name), plain) for name in fields if name != "fds"}
+            return {name: _map(fields[name], getattr(value, name), encode_value) for name in fields if name != "fds"}
         return value.hex() if kind is bytes else value
 
     kind: Any = type(message)
-    document = {"op": message.op} | (plain(kind, message) if _fields(kind) else {})
+    document = {"op": message.op} | (encode_value(kind, message) if _fields(kind) else {})
     return json.dumps(document, separators=(",", ":"), ensure_ascii=False).encode(errors="surrogatepass"), fds
 
 
@@ -63,10 +63,16 @@ def decode(data: bytes, fds: list[int]) -> Message:
     """Decode a packet, ignoring unknown fields and closing unused `fds`. Raises InvalidMessage if it is malformed."""
     unclaimed = dict(enumerate(fds))
 
-    def record(kind: Any, document: dict[str, Any]) -> Any:
-        return kind(**{name: _map(of, document[name], typed) for name, of in _fields(kind).items() if name in document})
+    def decode_fields(kind: Any, document: dict[str, Any]) -> Any:
+        return kind(
+            **{
+                name: _map(item_type, document[name], decode_value)
+                for name, item_type in _fields(kind).items()
+                if name in document
+            }
+        )
 
-    def typed(kind: Any, value: Any) -> Any:
+    def decode_value(kind: Any, value: Any) -> Any:
         if kind == Fd:
             if value not in unclaimed:
                 raise MissingDescriptors(f"only {len(fds)} descriptors arrived")
@@ -74,12 +80,12 @@ def decode(data: bytes, fds: list[int]) -> Message:
         if kind in (int, str, bool) and not isinstance(value, kind):
             raise TypeError(f"expected {kind.__name__}, got {type(value).__name__}")
         if _fields(kind):
-            return record(kind, value)
+            return decode_fields(kind, value)
         return bytes.fromhex(value) if kind is bytes else value
 
     try:
         document = json.loads(data) | {"fds": range(len(fds))}
-        message: Message = record(_BY_OP[document["op"]], document)
+        message: Message = decode_fields(_BY_OP[document["op"]], document)
         return message
     except (ValueError, TypeError, KeyError) as error:
         unclaimed = dict(enumerate(fds))
@@ -125,5 +131,5 @@ def _map(kind: Any, value: Any, convert: Callable[[Any, Any], Any]) -> Any:
         return [_map(args[0], item, convert) for item in value]
     if origin is tuple:
         kinds = args[:1] * len(value) if args[-1] is ... else args
-        return tuple(_map(of, item, convert) for of, item in zip(kinds, value, strict=True))
+        return tuple(_map(item_type, item, convert) for item_type, item in zip(kinds, value, strict=True))
     return convert(kind, value)

@@ -82,13 +82,13 @@ def main(values: Values) -> int:
 
 def _counter_rows(counts: dict[str, int], show_all: bool) -> list[tuple[str, str]]:
     """Return the table rows of the most important nonzero counters, or of all counters."""
-    nonzero = [name for name in counters.MEANING if counts.get(name)]
+    nonzero = [name for name in counters.DESCRIPTIONS if counts.get(name)]
     ranked = sorted(
         (name for name in nonzero if name not in _DETAIL_COUNTERS),
         key=lambda name: (name in _TRAFFIC_COUNTERS, -counts[name]),
     )
-    shown = list(counters.MEANING) if show_all else ranked[:_MAX_COUNTERS]
-    rows = [(name, f"{counts.get(name, 0)} {counters.MEANING[name]}") for name in shown]
+    shown = list(counters.DESCRIPTIONS) if show_all else ranked[:_MAX_COUNTERS]
+    rows = [(name, f"{counts.get(name, 0)} {counters.DESCRIPTIONS[name]}") for name in shown]
     if len(nonzero) > len(shown):
         rows.append(("other counters", f"{len(nonzero) - len(shown)} have changed: see --all"))
     return rows

@@ -21,8 +21,8 @@ from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table import codec, gateways, poke
 from appswitch.table.policy import CAPABILITIES, USERS
-from appswitch.table.records import STANDBY, Name
-from appswitch.table.store import AT_ONCE, Table
+from appswitch.table.records import STANDBY, RecordName
+from appswitch.table.store import BATCH_SIZE, Table
 
 log = logging.getLogger("appswitch.router")
 
@@ -115,7 +115,7 @@ class Mirror:
         """Publish the changes under these keys of the table (see `table.poke`)."""
         changes: dict[bytes, bytes | None] = {rows.INFO: self._info()}
         for key in keys:
-            if len(key) == codec.KEY_SIZE and codec.host_of_key(key) == codec.OWN:
+            if len(key) == codec.KEY_SIZE and codec.host_of_key(key) == codec.OWN_HOST_ID:
                 row = self._table.service(key)
                 value = rows.service_value(row) if row is not None and rows.is_published(row) else None
                 changes[_replica_key(key)] = value
@@ -263,7 +263,7 @@ class Mirror:
             return False
         host = next(iter(self._pending))
         pending = self._pending[host]
-        batch = [(key, pending.pop(key)) for key in list(islice(pending, AT_ONCE))]
+        batch = [(key, pending.pop(key)) for key in list(islice(pending, BATCH_SIZE))]
         if not pending:
             del self._pending[host]
         try:
@@ -333,7 +333,7 @@ class Mirror:
             self._write_record(host, name, value)
         # Any other key is from a later version, and is ignored.
 
-    def _write_record(self, host: str, name: Name, value: bytes | None) -> None:
+    def _write_record(self, host: str, name: RecordName, value: bytes | None) -> None:
         checked = None
         try:
             if value is not None and name[0] == gateways.GATEWAY:

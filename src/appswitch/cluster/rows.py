@@ -101,16 +101,16 @@ def key_usage_value(key: str, count: int) -> bytes:
     return _pack([key, count])
 
 
-def record_key(name: records.Name) -> bytes:
+def record_key(name: records.RecordName) -> bytes:
     return _RECORD + "/".join(name).encode()
 
 
-def record_name(key: bytes) -> records.Name | None:
+def record_name(key: bytes) -> records.RecordName | None:
     """Return the record's name, or None if the key is not a record's."""
     if not key.startswith(_RECORD):
         return None
     kind, _, rest = key[1:].decode(errors="replace").partition("/")
-    return (kind, rest) if records.is_name(kind, rest) and record_key((kind, rest)) == key else None
+    return (kind, rest) if records.is_valid_name(kind, rest) and record_key((kind, rest)) == key else None
 
 
 def record_value(value: bytes) -> Any:

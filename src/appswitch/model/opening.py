@@ -59,8 +59,8 @@ def check(openings: Iterable[Opening]) -> tuple[Opening, ...]:
     for opening in openings:
         if (first := by_host_port.setdefault(opening.host_port, opening)) != opening:
             raise Refusal(
-                f"--open leads port {opening.host_port} of this host to both {first.port} and {opening.port}: give each "
-                "port of the host once"
+                f"--open leads port {opening.host_port} of this host to both {first.port} and {opening.port}: give "
+                "each port of the host once"
             )
     if len(by_host_port) > MAX_OPENINGS:
         raise Refusal(f"--open: give at most {MAX_OPENINGS} ports")

@@ -9,7 +9,7 @@ from appswitch.model.service import Service, program_of
 from appswitch.relay.conntrack import MAX_FLOWS, Key, UdpFlow
 from appswitch.relay.pins import Pins, digest
 from appswitch.relay.program import RelayProgram
-from appswitch.table.codec import OWN, host_id
+from appswitch.table.codec import OWN_HOST_ID, host_id
 
 _CLIENT, _SERVER = b"c", b"s"
 
@@ -19,7 +19,7 @@ class PinnedInstance:
 
     def __init__(self, value: bytes) -> None:
         self._host, self.program = value[:8], int.from_bytes(value[8:16])
-        self.is_local = self._host == OWN
+        self.is_local = self._host == OWN_HOST_ID
 
     def owns(self, row: Service) -> bool:
         """Return whether the service row belongs to this program."""

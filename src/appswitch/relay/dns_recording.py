@@ -46,8 +46,8 @@ class DnsRecording:
         return flows.Recorder(self._table.directory)
 
     @cached_property
-    def _addresses(self) -> dns_names.Writer:
-        return dns_names.Writer(self._table.directory)
+    def _addresses(self) -> dns_names.DnsNameWriter:
+        return dns_names.DnsNameWriter(self._table.directory)
 
     def record_table_answer(self, asker: RelayProgram, query: bytes, answer: bytes) -> None:
         """Record an answer from the service table, if it is an error or may resolve a pending lookup."""

@@ -24,10 +24,10 @@ class Watcher:
     def __init__(self, directory: str, kind: str) -> None:
         _write_to_all(directory, kind, b"")  # removes stale FIFOs, which would pile up until the next change
         name = f"{_prefix(kind)}{os.urandom(8).hex()}"
-        unopened, self._path = f"{directory}/new.{name}", f"{directory}/{name}"
-        os.mkfifo(unopened, 0o600)
-        self.fd = os.open(unopened, os.O_RDWR | os.O_NONBLOCK)
-        os.rename(unopened, self._path)  # only after opening, because `wake` removes a FIFO without a reader
+        temporary_path, self._path = f"{directory}/new.{name}", f"{directory}/{name}"
+        os.mkfifo(temporary_path, 0o600)
+        self.fd = os.open(temporary_path, os.O_RDWR | os.O_NONBLOCK)
+        os.rename(temporary_path, self._path)  # only after opening, because `wake` removes a FIFO without a reader
 
     def clear(self) -> None:
         with suppress(BlockingIOError):
@@ -60,17 +60,17 @@ def wait_until_handled(directory: str, kind: str, timeout: float) -> bool:
     """Wait until the watchers have handled the last `wake`. Return False after `timeout` seconds."""
     deadline = time.monotonic() + timeout
 
-    def cleared() -> bool:
+    def wait_until_cleared() -> bool:
         while any(map(_is_pending, _fifos(directory, kind))):
             if time.monotonic() > deadline:
                 return False
             time.sleep(0.01)
         return True
 
-    if not cleared():
+    if not wait_until_cleared():
         return False
     wake(directory, kind)  # a watcher clears before it works, so a second clear means that it is done
-    return cleared()
+    return wait_until_cleared()
 
 
 def _is_pending(path: str) -> bool:

@@ -12,33 +12,33 @@ from typing import Any
 
 from appswitch.model.claims import settle
 from appswitch.model.identity import Claim
-from appswitch.table.codec import OWN, host_id, pack, unpack
+from appswitch.table.codec import OWN_HOST_ID, host_id, pack, unpack
 from appswitch.table.generations import Generations
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 #: The number of other hosts' virtual IPs that are written in one transaction.
-AT_ONCE = 10
-_VIP = 16
+BATCH_SIZE = 10
+_VIP_SIZE = 16
 _STAMP, _SELF, _SETTLED, _EPOCH = b"stamp", b"self", b"settled", b"epoch"
 
 #: The prefix of the stored value for a virtual IP without barred claims. Every lookup tests it, to avoid unpacking.
 _NONE_BARRED = pack([[], []])[:2]
 
 Barred = list[tuple[bytes, str | None, int]]
-"""Whose rows under a virtual IP nobody reaches: host id, name, user."""
+"""The host ID, name and uid of each claim to a virtual IP that has lost a conflict."""
 
 
 class Claims:
     """The claims databases in the LMDB environment of a `Table`. In arguments, the host "" is this host."""
 
-    def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
+    def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
         self._writer, self._generations = writer, generations
-        self._claims = env.open_db(b"claims", create=make)
+        self._claims = env.open_db(b"claims", create=create)
         #: An index of the virtual IPs that this host claims, which are few among many.
-        self._own = env.open_db(b"own claims", create=make)
-        self._owners = env.open_db(b"owners", create=make)
-        self._names = env.open_db(b"names", create=make)
-        self._meta = env.open_db(b"meta", create=make)
+        self._own = env.open_db(b"own claims", create=create)
+        self._owners = env.open_db(b"owners", create=create)
+        self._names = env.open_db(b"names", create=create)
+        self._meta = env.open_db(b"meta", create=create)
         self.databases = (self._claims, self._own, self._owners, self._names, self._meta)
         #: Called with a virtual IP, its admitted claims and the transaction whenever those claims may have changed.
         self.on_settled: Callable[[bytes, Sequence[Claim], Any], None] = lambda vip, admitted, txn: None
@@ -67,30 +67,30 @@ class Claims:
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
         """Return the admitted claims of all hosts to a virtual IP. This host's claims have an empty `host`."""
         own = self.own_name(txn)
-        found = settle(self._all(vip, own, txn)).admitted
-        return [replace(claim, host="") if claim.host == own else claim for claim in found]
+        claims = settle(self._all_claims(vip, own, txn)).admitted
+        return [replace(claim, host="") if claim.host == own else claim for claim in claims]
 
     def of_host(self, host: str, txn: Any) -> dict[bytes, list[Claim]]:
         """Return all claims of one host, by virtual IP."""
-        found = ((vip, txn.get(vip + host_id(host), db=self._claims)) for vip in self.vips_of(host, txn))
-        return {vip: _decode(vip, value) for vip, value in found if value is not None}
+        stored = ((vip, txn.get(vip + host_id(host), db=self._claims)) for vip in self.vips_of(host, txn))
+        return {vip: _decode(vip, value) for vip, value in stored if value is not None}
 
     def vips_of(self, host: str, txn: Any) -> list[bytes]:
         """Return the virtual IPs that one host claims."""
         if not host:
             return [bytes(key) for key in txn.cursor(self._own).iternext(keys=True, values=False)]
-        wanted = host_id(host)
+        wanted_id = host_id(host)
         keys = txn.cursor(self._claims).iternext(keys=True, values=False)
-        return [bytes(key[:_VIP]) for key in keys if key[_VIP:] == wanted]
+        return [bytes(key[:_VIP_SIZE]) for key in keys if key[_VIP_SIZE:] == wanted_id]
 
     def own(self, vip: bytes, txn: Any) -> list[Claim]:
         """Return this host's claims to a virtual IP."""
-        value = txn.get(vip + OWN, db=self._claims)
+        value = txn.get(vip + OWN_HOST_ID, db=self._claims)
         return [] if value is None else _decode(vip, value)
 
     def hosts(self, txn: Any) -> set[str]:
         """Return the hosts that have any claim."""
-        return {unpack(value)[0] for value in one_of_each_host(txn.cursor(self._claims), lambda key: key[_VIP:])}
+        return {unpack(value)[0] for value in one_of_each_host(txn.cursor(self._claims), lambda key: key[_VIP_SIZE:])}
 
     def epoch(self, txn: Any) -> int:
         value = txn.get(_EPOCH, db=self._meta)
@@ -104,22 +104,23 @@ class Claims:
     def set_own(self, vip: bytes, claims: Sequence[Claim], txn: Any) -> None:
         """Replace this host's claims to a virtual IP. A new claim gets a stamp later than all known ones."""
         stamps = {(claim.name, claim.uid, claim.derived): claim.stamp for claim in self.own(vip, txn)}
-        now = self._stamp(txn) + 1
+        new_stamp = self._latest_stamp(txn) + 1
         stamped = {
-            replace(claim, host="", stamp=stamps.get((claim.name, claim.uid, claim.derived), now)) for claim in claims
+            replace(claim, host="", stamp=stamps.get((claim.name, claim.uid, claim.derived), new_stamp))
+            for claim in claims
         }
-        if any(claim.stamp == now for claim in stamped):
-            txn.put(_STAMP, pack(now), db=self._meta)
+        if any(claim.stamp == new_stamp for claim in stamped):
+            txn.put(_STAMP, pack(new_stamp), db=self._meta)
         self._write("", vip, sorted(stamped, key=lambda claim: (claim.stamp, claim.name or "", claim.uid)), txn)
 
     def apply(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
         """Write another host's claims in batches. An empty list releases a virtual IP."""
-        if host_id(host) == OWN or any(claim.host != host for claims in changes.values() for claim in claims):
+        if host_id(host) == OWN_HOST_ID or any(claim.host != host for claims in changes.values() for claim in claims):
             raise ValueError(f"claims that are not of host {host!r}")
         items = list(changes.items())
-        for batch in self._writer.batches(items, AT_ONCE):
+        for batch in self._writer.batches(items, BATCH_SIZE):
             with self._writer.transaction() as txn:
-                latest = before = self._stamp(txn)
+                latest = before = self._latest_stamp(txn)
                 for vip, claims in batch:
                     latest = max([latest, *(claim.stamp for claim in claims)])
                     self._write(host, vip, claims, txn)
@@ -136,7 +137,7 @@ class Claims:
             txn.put(_SELF, name.encode(), db=self._meta)
             self._generations.all_changed(txn)  # policy rules can select by host name
             vips = self.vips_of("", txn)  # the name cannot affect other addresses
-        for batch in self._writer.batches(vips, AT_ONCE):
+        for batch in self._writer.batches(vips, BATCH_SIZE):
             with self._writer.transaction() as txn:
                 for vip in batch:
                     self._settle(vip, txn)
@@ -163,17 +164,19 @@ class Claims:
         self._generations.changed(vip, txn)
         known = self.names(vip, txn)
         own = self.own_name(txn)
-        admitted, barred = settle(self._all(vip, own, txn))
+        admitted, barred = settle(self._all_claims(vip, own, txn))
         self.on_settled(vip, admitted, txn)
-        firsts: dict[str, Claim] = {}
+        earliest_by_name: dict[str, Claim] = {}
         for claim in admitted:
             if claim.name:
-                firsts.setdefault(claim.name, claim)
-        for name in {*firsts, *(known or ())}:
-            self._set_address(name, vip, firsts.get(name), txn)
+                earliest_by_name.setdefault(claim.name, claim)
+        for name in {*earliest_by_name, *(known or ())}:
+            self._set_address(name, vip, earliest_by_name.get(name), txn)
         if admitted:
-            ids = [[OWN if claim.host == own else host_id(claim.host), claim.name, claim.uid] for claim in barred]
-            txn.put(vip, pack([ids, sorted(firsts)]), db=self._owners)
+            ids = [
+                [OWN_HOST_ID if claim.host == own else host_id(claim.host), claim.name, claim.uid] for claim in barred
+            ]
+            txn.put(vip, pack([ids, sorted(earliest_by_name)]), db=self._owners)
         elif known is not None:
             txn.delete(vip, db=self._owners)
 
@@ -189,32 +192,32 @@ class Claims:
         elif value is not None:
             txn.delete(key, db=self._names)
 
-    def _all(self, vip: bytes, own: str, txn: Any) -> list[Claim]:
+    def _all_claims(self, vip: bytes, own: str, txn: Any) -> list[Claim]:
         """Return every host's claims to a virtual IP, with this host's under its member name."""
-        found: list[Claim] = []
+        claims: list[Claim] = []
         cursor = txn.cursor(self._claims)
         if cursor.set_range(vip):
             for key, value in cursor:
-                if key[:_VIP] != vip:
+                if key[:_VIP_SIZE] != vip:
                     break
-                found += _decode(vip, value)
-        return [replace(claim, host=own) if claim.host == "" else claim for claim in found]
+                claims += _decode(vip, value)
+        return [replace(claim, host=own) if claim.host == "" else claim for claim in claims]
 
     def own_name(self, txn: Any) -> str:
         return bytes(txn.get(_SELF, b"", db=self._meta)).decode()
 
-    def _stamp(self, txn: Any) -> int:
+    def _latest_stamp(self, txn: Any) -> int:
         value = txn.get(_STAMP, db=self._meta)
         return 0 if value is None else int(unpack(value))
 
 
 def one_of_each_host(cursor: Any, host_of: Callable[[bytes], bytes]) -> list[bytes]:
     """Return the value of each host's first key."""
-    found: dict[bytes, bytes] = {}
+    by_host: dict[bytes, bytes] = {}
     for key in cursor.iternext(keys=True, values=False):
-        if (host := host_of(key)) not in found:
-            found[host] = bytes(cursor.value())
-    return list(found.values())
+        if (host := host_of(key)) not in by_host:
+            by_host[host] = bytes(cursor.value())
+    return list(by_host.values())
 
 
 def _name_key(name: str) -> bytes:
@@ -227,15 +230,15 @@ def _decode(vip: bytes, value: bytes) -> list[Claim]:
     return [Claim(name, vip, uid, derived, open_, stamp, host) for name, uid, derived, open_, stamp in fields]
 
 
-def allowed(rows: Iterable[Any], barred: Barred, client: tuple[bytes, str | None, int] | None) -> list[Any]:
+def visible_rows(rows: Iterable[Any], barred: Barred, client: tuple[bytes, str | None, int] | None) -> list[Any]:
     """Filter the rows of a virtual IP that has barred claims. `client` is a virtual IP, name and uid.
 
     A barred client sees only the rows of its own name and user. All other clients see only the rows that are not
     barred.
     """
-    whose = {(name, uid) for _, name, uid in barred}
+    barred_claimants = {(name, uid) for _, name, uid in barred}
     rows = list(rows)
-    mine = [row for row in rows if (host_id(row.host), row.name, row.uid) in set(barred)]
-    if client is not None and mine and client[0] == mine[0].vip and client[1:] in whose:
-        return [row for row in mine if (row.name, row.uid) == client[1:]]
-    return [row for row in rows if row not in mine]
+    barred_rows = [row for row in rows if (host_id(row.host), row.name, row.uid) in set(barred)]
+    if client is not None and barred_rows and client[0] == barred_rows[0].vip and client[1:] in barred_claimants:
+        return [row for row in barred_rows if (row.name, row.uid) == client[1:]]
+    return [row for row in rows if row not in barred_rows]

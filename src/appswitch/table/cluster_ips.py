@@ -9,19 +9,19 @@ from appswitch.model.containers.sandbox import PodFacts
 from appswitch.model.routing.cluster_ip import Address, ClusterIp
 from appswitch.table.codec import open_new_database, pack, unpack
 from appswitch.table.generations import Generations
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 #: This key exists while the agent's lease lasts, and holds its report on pods. Every other key is an address and port.
-_ACTIVE = b"active"
-_BATCH = 64
+_LEASE_KEY = b"active"
+_BATCH_SIZE = 64
 
 
 class ClusterIps:
     """The ClusterIP database in the LMDB environment of a `Table`."""
 
-    def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
+    def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
-        self.database = open_new_database(env, b"cluster-ips", make=make)
+        self.database = open_new_database(env, b"cluster-ips", create=create)
 
     def get(self, address: bytes, port: int) -> ClusterIp | None:
         """Return the Service at an address and port, or None if there is none or the lease has expired."""
@@ -29,7 +29,7 @@ class ClusterIps:
             return None
         with self._env.begin(db=self.database) as txn:
             value = txn.get(_key((address, port)))
-            if value is None or not txn.cursor().set_key(_ACTIVE):
+            if value is None or not txn.cursor().set_key(_LEASE_KEY):
                 return None
         name, endpoints = unpack(value)
         return ClusterIp(name, tuple(map(tuple, endpoints)))
@@ -42,11 +42,11 @@ class ClusterIps:
     def addresses(self) -> set[Address]:
         with self._env.begin(db=self.database) as txn:
             keys = txn.cursor().iternext(keys=True, values=False)
-            return {(key[:16], int.from_bytes(key[16:], "big")) for key in keys if key != _ACTIVE}
+            return {(key[:16], int.from_bytes(key[16:], "big")) for key in keys if key != _LEASE_KEY}
 
     def update(self, changes: Mapping[Address, ClusterIp | None]) -> None:
         """Write entries; None deletes one. Raises OSError if the disk is full."""
-        for batch in self._writer.batches(list(changes.items()), _BATCH):
+        for batch in self._writer.batches(list(changes.items()), _BATCH_SIZE):
             with self._writer.transaction() as txn:
                 for address, service in batch:
                     if service is None:
@@ -58,7 +58,7 @@ class ClusterIps:
     def leased_pods(self) -> dict[str, PodFacts] | None:
         """Return the reported pods, for a restarted supervisor, or None if there is no lease."""
         with self._env.begin(db=self.database) as txn:
-            value = txn.get(_ACTIVE)
+            value = txn.get(_LEASE_KEY)
         if value is None:
             return None
         return {key: PodFacts(tuple(map(tuple, tags)), *rest) for key, (tags, *rest) in unpack(value).items()}
@@ -67,10 +67,10 @@ class ClusterIps:
         """Start or renew the lease, which enables the ClusterIPs; None ends it. Raises OSError if the disk is full."""
         with self._writer.transaction() as txn:
             if pods is None:
-                changed = txn.delete(_ACTIVE, db=self.database)
+                changed = txn.delete(_LEASE_KEY, db=self.database)
             else:
                 value = pack({key: list(facts) for key, facts in pods.items()})
-                changed = txn.replace(_ACTIVE, value, db=self.database) is None
+                changed = txn.replace(_LEASE_KEY, value, db=self.database) is None
             if changed:
                 self._generations.all_changed(txn)
 

@@ -22,7 +22,7 @@ KEY_SIZE = _KEY.size
 #: The position of the host ID in a key.
 _HOST = slice(19, 27)
 #: The host ID of this host's own rows.
-OWN = bytes(8)
+OWN_HOST_ID = bytes(8)
 _FIELDS = tuple(field.name for field in fields(Service))
 _SETTERS = tuple(getattr(Service, name).__set__ for name in _FIELDS)
 
@@ -35,7 +35,7 @@ def service_prefix(vip: bytes, port: int, proto: int) -> bytes:
 @lru_cache(maxsize=1024)
 def host_id(host: str) -> bytes:
     """Return the 8 bytes that identify a host in keys: zeros for this host, otherwise a hash of its member name."""
-    return hashlib.sha256(host.encode()).digest()[:8] if host else OWN
+    return hashlib.sha256(host.encode()).digest()[:8] if host else OWN_HOST_ID
 
 
 def service_key(row: Service) -> bytes:
@@ -59,8 +59,8 @@ def read_service(value: bytes) -> Service:
     """Decode a row, without the cache of `decode_service`."""
     row = Service.__new__(Service)
     # The slots are set directly, because a frozen dataclass's constructor takes 1.5 times as long as all the rest.
-    for put, field in zip(_SETTERS, msgpack.unpackb(value, raw=False, use_list=False), strict=True):
-        put(row, field)
+    for setter, field in zip(_SETTERS, msgpack.unpackb(value, raw=False, use_list=False), strict=True):
+        setter(row, field)
     return row
 
 
@@ -69,10 +69,10 @@ def read_service(value: bytes) -> Service:
 decode_service = lru_cache(maxsize=256)(read_service)
 
 
-def open_new_database(env: lmdb.Environment, name: bytes, *, make: bool) -> Any:
+def open_new_database(env: lmdb.Environment, name: bytes, *, create: bool) -> Any:
     """Open a database that released versions lack. Return None to a reader until a writer has created it."""
     try:
-        return env.open_db(name, create=make)
+        return env.open_db(name, create=create)
     except lmdb.NotFoundError:
         return None
 

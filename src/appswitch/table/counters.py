@@ -11,7 +11,7 @@ import struct
 from appswitch.linux.storage import reserve
 
 #: Each counter's description, by name. Add new ones only at the end, because the order is the layout of the file.
-MEANING = {
+DESCRIPTIONS = {
     "traps": "system calls trapped",
     "unix": "connections made over a Unix pair",
     "tcp": "connections made over TCP on this host",
@@ -98,8 +98,8 @@ MEANING = {
     "kernel": "connections that the kernel generator made directly",
     "fallback": "connections to or from the kernel generator that the switch passed on",
 }
-PLACE = {name: index for index, name in enumerate(MEANING)}
-_SIZE = 4096
+INDEX = {name: index for index, name in enumerate(DESCRIPTIONS)}
+_FILE_SIZE = 4096
 _U64 = struct.Struct("=Q")
 
 
@@ -108,17 +108,17 @@ class Counters:
 
     def __init__(self, path: str) -> None:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        reserve(fd, _SIZE)
-        self._values = memoryview(mmap.mmap(fd, _SIZE)).cast("Q")
+        reserve(fd, _FILE_SIZE)
+        self._values = memoryview(mmap.mmap(fd, _FILE_SIZE)).cast("Q")
         os.close(fd)
 
     def add(self, name: str, n: int = 1) -> None:
-        self._values[PLACE[name]] += n
+        self._values[INDEX[name]] += n
 
 
 def read(path: str) -> dict[str, int]:
     """Return the counters in a file, all 0 if a starting process has not sized it yet. Raises OSError if unreadable."""
-    size = _U64.size * len(PLACE)
+    size = _U64.size * len(INDEX)
     with open(path, "rb") as file:
         data = file.read(size).ljust(size, b"\0")
-    return {name: _U64.unpack_from(data, 8 * place)[0] for name, place in PLACE.items()}
+    return {name: _U64.unpack_from(data, 8 * index)[0] for name, index in INDEX.items()}

@@ -9,49 +9,49 @@ from typing import Any
 
 from appswitch.model.identity import Tags
 from appswitch.table.codec import pack, unpack
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
-KEPT = 1000
-_SAME = "client", "program", "tags", "service", "destination", "port", "rule"
+MAX_DENIALS = 1000
+_IDENTIFYING_FIELDS = "client", "program", "tags", "service", "destination", "port", "rule"
 
 
 class Denials:
     """The denials databases in the LMDB environment of a `Table`."""
 
-    def __init__(self, env: Any, writer: Writer, *, make: bool) -> None:
+    def __init__(self, env: Any, writer: TableWriter, *, create: bool) -> None:
         self._env, self._writer = env, writer
-        self.database = env.open_db(b"denials", create=make)
-        self._keys = env.open_db(b"denial-keys", create=make)
+        self.database = env.open_db(b"denials", create=create)
+        self._keys = env.open_db(b"denial-keys", create=create)
 
     def add(
         self, *, client: str, program: int, tags: Tags, service: str, destination: str, port: int, rule: str
     ) -> None:
         """Record a denial. It is dropped if the disk is full."""
         values = client, program, [f"{key}={value}" for key, value in tags], service, destination, port, rule
-        record: dict[str, Any] = dict(zip(_SAME, values, strict=True), time=time.time())
+        record: dict[str, Any] = dict(zip(_IDENTIFYING_FIELDS, values, strict=True), time=time.time())
         digest = _digest(record)
         with suppress(OSError), self._writer.transaction() as txn:
             cursor = txn.cursor(self.database)
             key = (int.from_bytes(cursor.key()) + 1 if cursor.last() else 1).to_bytes(8)
-            former = txn.replace(digest, key, db=self._keys)
-            if stored := former and txn.pop(former, db=self.database):
-                before = _read(stored)
+            previous_key = txn.replace(digest, key, db=self._keys)
+            if stored := previous_key and txn.pop(previous_key, db=self.database):
+                before = _decode(stored)
                 record |= {"count": before["count"] + 1, "first": before["first"]}
             txn.put(key, pack(record), db=self.database)
-            if txn.stat(self.database)["entries"] > KEPT and cursor.first():
+            if txn.stat(self.database)["entries"] > MAX_DENIALS and cursor.first():
                 txn.delete(_digest(unpack(cursor.value())), db=self._keys)
                 cursor.delete()
 
     def all(self) -> list[dict[str, Any]]:
         """Return all denials, oldest first."""
         with self._env.begin() as txn:
-            return [_read(value) for _, value in txn.cursor(self.database)]
+            return [_decode(value) for _, value in txn.cursor(self.database)]
 
 
-def _read(stored: bytes) -> dict[str, Any]:
+def _decode(stored: bytes) -> dict[str, Any]:
     record = unpack(stored)
     return {"count": 1, "first": record["time"], **record}
 
 
 def _digest(record: dict[str, Any]) -> bytes:
-    return hashlib.blake2b(pack([record[key] for key in _SAME]), digest_size=16).digest()
+    return hashlib.blake2b(pack([record[key] for key in _IDENTIFYING_FIELDS]), digest_size=16).digest()

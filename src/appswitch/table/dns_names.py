@@ -21,7 +21,7 @@ _LAYOUT = history.Layout(0, 4096, 256 << 10)
 _FILE = "dns-names-1"  # the number is the format version
 
 
-class Writer:
+class DnsNameWriter:
     """Appends to the ring in the table's `directory`."""
 
     def __init__(self, directory: str) -> None:

@@ -21,14 +21,14 @@ from appswitch.linux.storage import reserve
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5
 KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress"}
 #: The kinds of ends that are sockets in the host's own network namespace.
-OF_HOST = (EGRESS, REMOTE, INGRESS)
+HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS)
 _SERVER, _CLOSED = 1, 2
-_FLAGS_AT = 14
+_FLAGS_OFFSET = 14
 _RECORD = struct.Struct("=QIBBHHH16s16s12x")
 _COOKIE = struct.Struct("=Q")
-_FIRST_SLOTS = 4096
+_INITIAL_SLOTS = 4096
 #: The initial size in bytes of the file of ends.
-RESERVED = _FIRST_SLOTS * _RECORD.size
+INITIAL_SIZE = _INITIAL_SLOTS * _RECORD.size
 
 Options = dict[tuple[int, int], bytes]
 
@@ -66,14 +66,14 @@ class Ends:
         """
         self._live = live
         self._by_cookie: Final[dict[int, End]] = {}
-        self._of_others: dict[int, End] = {}
+        self._of_other_workers: dict[int, End] = {}
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        self._count = max(_FIRST_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
-        self._map = self._resize(self._count)
+        self._slot_count = max(_INITIAL_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
+        self._map = self._resize(self._slot_count)
         self._free: Final[list[int]] = []
         with memoryview(self._map).cast("Q") as words:
             cookies = words[:: _RECORD.size // 8].tolist()
-        for slot in range(self._count - 1, -1, -1):
+        for slot in range(self._slot_count - 1, -1, -1):
             if cookies[slot] and (end := _unpack(self._map, slot * _RECORD.size)) is not None:
                 self._by_cookie[end.cookie] = end
                 end.slot = slot
@@ -84,7 +84,7 @@ class Ends:
     def add(self, end: End, connected: bool = True) -> None:
         """Add an end. Unless `connected`, the file has it as closed until `note_closed(cookie, False)` is called."""
         if not self._free:
-            self._make_room()
+            self._free_slots()
         self._by_cookie[end.cookie] = end
         if not self._free:
             return  # the disk is full, so a restarted worker will not know this end
@@ -106,39 +106,39 @@ class Ends:
 
     def find(self, cookie: int, paths: Iterable[str]) -> End | None:
         """Look up an end that was passed from another worker's program in the files at `paths`, and cache it."""
-        end = self._of_others.get(cookie)
+        end = self._of_other_workers.get(cookie)
         if end is None:
             for path in filter(os.path.exists, paths):
-                for found in read_ends(path):
-                    if found.cookie == cookie:
-                        found.in_progress = False
-                        if len(self._of_others) >= _FIRST_SLOTS:
-                            self._of_others.clear()
-                        end = self._of_others[cookie] = found
+                for cookies in read_ends(path):
+                    if cookies.cookie == cookie:
+                        cookies.in_progress = False
+                        if len(self._of_other_workers) >= _INITIAL_SLOTS:
+                            self._of_other_workers.clear()
+                        end = self._of_other_workers[cookie] = cookies
         return end
 
-    def latest(self, most: int) -> Iterator[End]:
+    def latest(self, limit: int) -> Iterator[End]:
         """Return at most `limit` of the most recent ends, newest first."""
-        return islice(reversed(self._by_cookie.values()), most)
+        return islice(reversed(self._by_cookie.values()), limit)
 
     def newest(self, programs: set[int]) -> set[int]:
         """Return the cookies of the most recent ends of these programs, limited per program since it may have any
         number.
         """
         counts: Counter[int] = Counter()
-        found = set()
+        cookies = set()
         for end in reversed(self._by_cookie.values()):
-            if end.program in programs and counts[end.program] < _FIRST_SLOTS:
+            if end.program in programs and counts[end.program] < _INITIAL_SLOTS:
                 counts[end.program] += 1
-                found.add(end.cookie)
-        return found
+                cookies.add(end.cookie)
+        return cookies
 
     def note_closed(self, cookie: int, closed: bool = True) -> None:
         """Record in the file whether a restarted worker must treat this end as not connected."""
         end = self._by_cookie.get(cookie)
         if end is not None and end.slot >= 0:
-            at = end.slot * _RECORD.size + _FLAGS_AT
-            self._map[at] = self._map[at] | _CLOSED if closed else self._map[at] & ~_CLOSED
+            offset = end.slot * _RECORD.size + _FLAGS_OFFSET
+            self._map[offset] = self._map[offset] | _CLOSED if closed else self._map[offset] & ~_CLOSED
 
     def forget(self, *cookies: int) -> None:
         pop, size = self._by_cookie.pop, _RECORD.size
@@ -158,18 +158,18 @@ class Ends:
         live = self._live()
         self.forget(*[cookie for cookie in self._by_cookie if cookie not in live])
 
-    def _make_room(self) -> None:
+    def _free_slots(self) -> None:
         """Remove closed ends, and double the file if it is still more than half full."""
         self.forget_closed()
-        if len(self._free) < self._count // 2:
+        if len(self._free) < self._slot_count // 2:
             try:
-                larger = self._resize(self._count * 2)
+                larger = self._resize(self._slot_count * 2)
             except OSError:
                 return
             self._map.close()
             self._map = larger
-            self._free.extend(range(self._count * 2 - 1, self._count - 1, -1))
-            self._count *= 2
+            self._free.extend(range(self._slot_count * 2 - 1, self._slot_count - 1, -1))
+            self._slot_count *= 2
 
     def _resize(self, count: int) -> mmap.mmap:
         reserve(self._fd, count * _RECORD.size)
@@ -180,8 +180,8 @@ def read_ends(path: str) -> Iterator[End]:
     """Yield the ends in a worker's file, including closed ones. Compare the cookies with sock_diag to tell which."""
     with open(path, "rb") as file:
         data = file.read()
-    for at in range(0, len(data) - _RECORD.size + 1, _RECORD.size):
-        end = _unpack(data, at)
+    for offset in range(0, len(data) - _RECORD.size + 1, _RECORD.size):
+        end = _unpack(data, offset)
         if end is not None:
             yield end
 
@@ -191,12 +191,12 @@ def read_ends_among(path: str, cookies: set[int]) -> list[End]:
     with open(path, "rb") as file:
         data = file.read()
     stored = memoryview(data).cast("Q")[:: _RECORD.size // 8].tolist()
-    found = (_unpack(data, slot * _RECORD.size) for slot, cookie in enumerate(stored) if cookie in cookies)
-    return list(filter(None, found))
+    ends = (_unpack(data, slot * _RECORD.size) for slot, cookie in enumerate(stored) if cookie in cookies)
+    return list(filter(None, ends))
 
 
-def _unpack(data: bytes | mmap.mmap, at: int) -> End | None:
-    cookie, program, kind, family, flags, lport, pport, laddr, paddr = _RECORD.unpack_from(data, at)
+def _unpack(data: bytes | mmap.mmap, offset: int) -> End | None:
+    cookie, program, kind, family, flags, lport, pport, laddr, paddr = _RECORD.unpack_from(data, offset)
     if not cookie:
         return None
     server, closed = bool(flags & _SERVER), bool(flags & _CLOSED)

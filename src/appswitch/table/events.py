@@ -19,14 +19,14 @@ from appswitch.table.history import Layout, Reading
 
 _FREQUENT = Layout(0, 4096, 256 << 10)
 _RARE = Layout(_FREQUENT.end, 1024, 64 << 10)
-_NAME = "events-1"  # the number is the format version
+_FILE_NAME = "events-1"  # the number is the format version
 
 
 def add(directory: str, events: Sequence[Event]) -> None:
     """Append events to the file in the table's `directory`. They are dropped if the disk is full."""
     if not events:
         return
-    with suppress(OSError), open(os.open(f"{directory}/{_NAME}", os.O_RDWR | os.O_CREAT, 0o600), "rb", 0) as file:
+    with suppress(OSError), open(os.open(f"{directory}/{_FILE_NAME}", os.O_RDWR | os.O_CREAT, 0o600), "rb", 0) as file:
         if os.fstat(file.fileno()).st_size < _RARE.end:
             reserve(file.fileno(), _RARE.end)
         memory = memoryview(mmap.mmap(file.fileno(), _RARE.end))
@@ -38,7 +38,7 @@ def add(directory: str, events: Sequence[Event]) -> None:
 
 def read(directory: str, seen: dict[str, int], kinds: Sequence[str]) -> list[Reading]:
     """Read the rings that hold these kinds; see `history.read`. Each description has the fields of an `Event`."""
-    with suppress(FileNotFoundError), open(f"{directory}/{_NAME}", "rb") as file:
+    with suppress(FileNotFoundError), open(f"{directory}/{_FILE_NAME}", "rb") as file:
         if os.fstat(file.fileno()).st_size == _RARE.end:
             return [history.read(file.fileno(), layout, seen) for layout in set(map(_layout, kinds))]
     return []

@@ -22,15 +22,15 @@ from appswitch.model.flow import ALLOWED, VERDICTS, Flow
 from appswitch.model.routing.decision import Reach
 from appswitch.model.service import Service
 from appswitch.table import history
-from appswitch.table.history import VALUE_BITS, VALUE_MOST, Layout, Reading
+from appswitch.table.history import MAX_VALUE, VALUE_BITS, Layout, Reading
 
 log = logging.getLogger("appswitch.flows")
 
-OF_ALLOWED = Layout(0, 16384, 384 << 10)
-OF_OTHERS = Layout(OF_ALLOWED.end, 2048, 128 << 10)
-_NAME_SIZE, _TOTALS = 80, 512
+ALLOWED_RING = Layout(0, 16384, 384 << 10)
+OTHERS_RING = Layout(ALLOWED_RING.end, 2048, 128 << 10)
+_NAME_SIZE, _MAX_TOTALS = 80, 512
 _TOTAL = struct.Struct(f"={_NAME_SIZE}s{VALUE_BITS + 2}Q")
-SIZE = OF_OTHERS.end + _TOTALS * _TOTAL.size
+SIZE = OTHERS_RING.end + _MAX_TOTALS * _TOTAL.size
 #: The service name in the totals for destinations without a name, and for names that do not fit.
 OTHER = "(other)"
 _PREFIX = "flows-1."  # the number is the format version
@@ -46,7 +46,7 @@ class Entry(NamedTuple):
     ring: history.Writer
     reference: int
     total: int
-    kept: object
+    keep_alive: object
 
 
 class Recorder:
@@ -57,56 +57,56 @@ class Recorder:
 
     def __init__(self, directory: str) -> None:
         try:
-            memory = memoryview(_claim(directory))
+            memory = memoryview(_claim_file(directory))
         except OSError as error:
             log.warning("flows of this process cannot be listed (%s): free space in %s", error.strerror, directory)
             memory = memoryview(mmap.mmap(-1, SIZE))
-        self.allowed, self._others = history.Writer(memory, OF_ALLOWED), history.Writer(memory, OF_OTHERS)
-        self._names = memory[OF_OTHERS.end :]
+        self.allowed, self._others = history.Writer(memory, ALLOWED_RING), history.Writer(memory, OTHERS_RING)
+        self._names = memory[OTHERS_RING.end :]
         self.totals = self._names.cast("Q")
-        self._places = {name: place for place, (name, _) in enumerate(_totals(self._names))}
+        self._total_slots = {name: slot for slot, (name, _) in enumerate(_unpack_totals(self._names))}
         self._entries: dict[Hashable, Entry] = {}
         #: One word, read by the compiled core, that changes whenever all entries become invalid.
         self.generation = memoryview(bytearray(8)).cast("Q")
 
-    def add(self, flow: Flow, began: int = 0) -> None:
-        self._write(self._entry(flow), began)
+    def add(self, flow: Flow, started_at: int = 0) -> None:
+        self._write(self._entry(flow), started_at)
 
     def add_many(self, flow: Flow, count: int) -> None:
         """Record `count` equal flows without a setup time."""
         ring, reference, total, _ = self._entry(flow)
-        moment = now()
-        for index in range(min(count, OF_ALLOWED.records)):
-            ring.add(moment + index, reference)
+        timestamp = now()
+        for index in range(min(count, ALLOWED_RING.records)):
+            ring.add(timestamp + index, reference)
         self.totals[total + 1] += count
 
-    def reached(self, program: int, reach: Reach, row: Service, transport: str, began: int) -> None:
+    def reached(self, program: int, reach: Reach, row: Service, transport: str, started_at: int) -> None:
         """Record a successful connect. This is faster than `add` when the decision `reach` is cached."""
         key = id(reach), id(row), transport
         entry = self._entries.get(key)
         if entry is None:
-            if len(self._entries) >= OF_OTHERS.records * 2:
+            if len(self._entries) >= OTHERS_RING.records * 2:
                 self._entries.clear()
-            entry = self._entries[key] = self.entry_of(program, reach, row, transport)._replace(kept=(reach, row))
-        self._write(entry, began)
+            entry = self._entries[key] = self.entry_of(program, reach, row, transport)._replace(keep_alive=(reach, row))
+        self._write(entry, started_at)
 
-    def ended(self, program: int, reach: Reach, transport: str, began: int, row: Service, code: int) -> None:
+    def ended(self, program: int, reach: Reach, transport: str, started_at: int, row: Service, code: int) -> None:
         """Record a connect to the instance `row` that ended with the errno `code`, or 0."""
         if code:
-            self.add(model.reached(program, reach, row, transport).ended(code), began)
+            self.add(model.reached(program, reach, row, transport).ended(code), started_at)
         else:
-            self.reached(program, reach, row, transport, began)
+            self.reached(program, reach, row, transport, started_at)
 
     def entry_of(self, program: int, reach: Reach, row: Service, transport: str) -> Entry:
         return self._entry(model.reached(program, reach, row, transport))
 
-    def _write(self, entry: Entry, began: int) -> None:
+    def _write(self, entry: Entry, started_at: int) -> None:
         ring, reference, total, _ = entry
-        moment, totals = now(), self.totals
-        microseconds = began and (moment - began) // 1000 + 1
-        if microseconds > VALUE_MOST:
-            microseconds = VALUE_MOST
-        ring.add(moment, reference | microseconds)
+        timestamp, totals = now(), self.totals
+        microseconds = started_at and (timestamp - started_at) // 1000 + 1
+        if microseconds > MAX_VALUE:
+            microseconds = MAX_VALUE
+        ring.add(timestamp, reference | microseconds)
         totals[total] += microseconds
         totals[total + 1 + microseconds.bit_length()] += 1
 
@@ -118,20 +118,22 @@ class Recorder:
             if ring.generation != generation:
                 self._entries.clear()
                 self.generation[0] += 1
-            entry = self._entries[flow] = Entry(ring, reference, self._total(flow), None)
+            entry = self._entries[flow] = Entry(ring, reference, self._total_index(flow), None)
         return entry
 
-    def _total(self, flow: Flow) -> int:
+    def _total_index(self, flow: Flow) -> int:
         """Return the index in `totals` for a flow's service and verdict, allocating it if necessary."""
         name = f"{flow.verdict} {flow.service or OTHER}".encode()
-        if name not in self._places and (len(name) > _NAME_SIZE or len(self._places) >= _TOTALS - len(VERDICTS)):
+        if name not in self._total_slots and (
+            len(name) > _NAME_SIZE or len(self._total_slots) >= _MAX_TOTALS - len(VERDICTS)
+        ):
             name = f"{flow.verdict} {OTHER}".encode()
-        at = self._places.setdefault(name, len(self._places)) * _TOTAL.size
-        self._names[at : at + len(name)] = name
-        return (at + _NAME_SIZE) // 8
+        offset = self._total_slots.setdefault(name, len(self._total_slots)) * _TOTAL.size
+        self._names[offset : offset + len(name)] = name
+        return (offset + _NAME_SIZE) // 8
 
 
-def _claim(directory: str) -> mmap.mmap:
+def _claim_file(directory: str) -> mmap.mmap:
     """Lock and map the first file that no running process uses. The mapping keeps the lock."""
     numbers = itertools.count()
     while True:
@@ -146,7 +148,7 @@ def _claim(directory: str) -> mmap.mmap:
             os.close(fd)
 
 
-def _totals(data: memoryview | bytes) -> Iterator[tuple[bytes, list[int]]]:
+def _unpack_totals(data: memoryview | bytes) -> Iterator[tuple[bytes, list[int]]]:
     for name, *numbers in _TOTAL.iter_unpack(data):
         if not name[0]:
             return
@@ -157,7 +159,7 @@ def _paths(directory: str) -> list[str]:
     return [f"{directory}/{name}" for name in sorted(os.listdir(directory)) if name.startswith(_PREFIX)]
 
 
-def _files(directory: str) -> Iterator[int]:
+def _open_files(directory: str) -> Iterator[int]:
     for path in _paths(directory):
         if os.path.getsize(path) == SIZE:
             with open(path, "rb") as file:
@@ -169,17 +171,19 @@ def is_complete(directory: str) -> bool:
     return all(os.path.getsize(path) == SIZE for path in _paths(directory))
 
 
-def read(directory: str, seen: dict[str, int], layouts: tuple[Layout, ...] = (OF_ALLOWED, OF_OTHERS)) -> list[Reading]:
+def read(
+    directory: str, seen: dict[str, int], layouts: tuple[Layout, ...] = (ALLOWED_RING, OTHERS_RING)
+) -> list[Reading]:
     """Read all rings. Descriptions are the fields of a `Flow`. Values are microseconds, or 0 if not measured."""
-    return [history.read(fd, layout, seen) for fd in _files(directory) for layout in layouts]
+    return [history.read(fd, layout, seen) for fd in _open_files(directory) for layout in layouts]
 
 
 def totals(directory: str) -> dict[tuple[str, str], list[int]]:
     """Map service and verdict to the sum of microseconds, the untimed flows, and the flows below 2, 4, 8, … µs."""
-    found: dict[tuple[str, str], list[int]] = {}
-    for fd in _files(directory):
-        for name, numbers in _totals(os.pread(fd, SIZE, OF_OTHERS.end)):
+    sums: dict[tuple[str, str], list[int]] = {}
+    for fd in _open_files(directory):
+        for name, numbers in _unpack_totals(os.pread(fd, SIZE, OTHERS_RING.end)):
             verdict, _, service = name.decode().partition(" ")
-            before = found.get((service, verdict), ())
-            found[service, verdict] = list(map(sum, itertools.zip_longest(before, numbers, fillvalue=0)))
-    return found
+            before = sums.get((service, verdict), ())
+            sums[service, verdict] = list(map(sum, itertools.zip_longest(before, numbers, fillvalue=0)))
+    return sums

@@ -34,52 +34,52 @@ def put_publications(records: Records, number: int, program: dict[str, Any] | No
         records.put(PUBLICATION, str(number), None)
 
 
-def gateways(records: Records, own: str) -> list[Gateway]:
+def gateways(records: Records, own_host: str) -> list[Gateway]:
     """Return the gateways of all hosts. `own_host` is this host's member name."""
-    found = []
+    result = []
     for host, _, value in records.of_kind(GATEWAY):
         try:
             ingress, publishers, addresses, problems, connections, datagrams = value[:6]
-            found.append(
+            result.append(
                 Gateway(
-                    host or own,
+                    host or own_host,
                     ingress is True,
                     [(int(uid), str(pattern)) for uid, pattern in publishers],
                     [str(ip_address(address)) for address in addresses],
                     {str(port): str(problem) for port, problem in dict(problems).items()},
-                    _place(connections),
-                    _place(datagrams),
+                    _parse_endpoint(connections),
+                    _parse_endpoint(datagrams),
                 )
             )
         except (TypeError, ValueError, LookupError, OverflowError):
             continue
-    return found
+    return result
 
 
 def real_addresses(value: Any) -> list[str]:
     """Return the addresses to which a gateway's record directs other hosts."""
     try:
-        return [place.address[0] for item in value[4:6] if (place := _place(item))]
+        return [endpoint.address[0] for item in value[4:6] if (endpoint := _parse_endpoint(item))]
     except (TypeError, ValueError, LookupError):
         return []
 
 
-def _place(value: Any) -> PeerEndpoint | None:
+def _parse_endpoint(value: Any) -> PeerEndpoint | None:
     match value:
-        case [[str(address), int(port)], bytes(life)] if _is_port(port) and len(life) == 8:
-            return PeerEndpoint((str(ip_address(address)), port), life)
+        case [[str(address), int(port)], bytes(incarnation)] if _is_port(port) and len(incarnation) == 8:
+            return PeerEndpoint((str(ip_address(address)), port), incarnation)
     return None
 
 
-def publications(records: Records, own: str) -> Iterator[Publication]:
+def publications(records: Records, own_host: str) -> Iterator[Publication]:
     for host, key, value in records.of_kind(PUBLICATION):
         match value:
             case [str() | None as name, bytes(vip), int(uid), list(at), list(ports), *_] if len(vip) == 16:
-                for port in filter(None, map(_port, ports if key.isdecimal() else ())):
-                    yield Publication(host or own, int(key), name, vip, uid, tuple(map(str, at)), port)
+                for port in filter(None, map(_parse_port, ports if key.isdecimal() else ())):
+                    yield Publication(host or own_host, int(key), name, vip, uid, tuple(map(str, at)), port)
 
 
-def _port(value: Any) -> GatewayPort | None:
+def _parse_port(value: Any) -> GatewayPort | None:
     match value:
         case [int(outer), int(inner), int(proto), int(stamp), *_]:
             if _is_port(outer) and _is_port(inner) and proto in PROTOCOLS and 0 <= stamp < 1 << 62:

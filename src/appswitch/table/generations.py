@@ -9,16 +9,16 @@ from typing import Any
 from zlib import crc32
 
 #: Virtual IPs are hashed into this many buckets. The database stays small, and few changes affect another address.
-PLACES = 4096
+BUCKETS = 4096
 _ALL = b"all"
 
 
 class Generations:
     """The generations database in the LMDB environment of a `Table`."""
 
-    def __init__(self, env: Any, *, make: bool) -> None:
-        self._places = env.open_db(b"generations", create=make)
-        self.database = self._places
+    def __init__(self, env: Any, *, create: bool) -> None:
+        self._buckets = env.open_db(b"generations", create=create)
+        self.database = self._buckets
         #: Set by every change. The table clears it after waking the watchers.
         self.is_dirty = False
         #: Like `is_dirty`, for changes that affect every virtual IP.
@@ -26,22 +26,22 @@ class Generations:
 
     def of(self, vip: bytes, txn: Any) -> int:
         """Return the last generation that may have affected this virtual IP, or 0 if there was none."""
-        return max(int.from_bytes(txn.get(_place(vip), b"", db=self._places), "big"), self.of_all(txn))
+        return max(int.from_bytes(txn.get(_bucket_key(vip), b"", db=self._buckets), "big"), self.of_all(txn))
 
     def of_all(self, txn: Any) -> int:
         """Return the last generation that affected every virtual IP."""
-        return int.from_bytes(txn.get(_ALL, b"", db=self._places), "big")
+        return int.from_bytes(txn.get(_ALL, b"", db=self._buckets), "big")
 
     def all_changed(self, txn: Any) -> None:
         """Record that this transaction affects every virtual IP, as a change of the policy or its inputs does."""
         self.is_dirty = self.is_all_dirty = True
-        txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self._places)
+        txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self._buckets)
 
     def changed(self, vip: bytes, txn: Any) -> None:
         """Record that this transaction affects one virtual IP."""
         self.is_dirty = True
-        txn.put(_place(vip), int(txn.id()).to_bytes(8, "big"), db=self._places)
+        txn.put(_bucket_key(vip), int(txn.id()).to_bytes(8, "big"), db=self._buckets)
 
 
-def _place(vip: bytes) -> bytes:
-    return (crc32(vip) % PLACES).to_bytes(2, "big")
+def _bucket_key(vip: bytes) -> bytes:
+    return (crc32(vip) % BUCKETS).to_bytes(2, "big")

@@ -17,13 +17,13 @@ from typing import Any, NamedTuple
 from appswitch.table.codec import pack, unpack
 
 VALUE_BITS = 28
-VALUE_MOST = (1 << VALUE_BITS) - 1
+MAX_VALUE = (1 << VALUE_BITS) - 1
 _POSITIONS = 1 << 64 - VALUE_BITS
-_COUNT, _WRITTEN, _ID, _FIRST = range(4)
+_COUNT, _WRITTEN, _ID, _FIRST_RECORD = range(4)
 _HEAD = struct.Struct("=4Q")
 _RECORD = struct.Struct("=2Q")
 #: Strings in a description are truncated to this many characters.
-_TEXT = 500
+_MAX_TEXT_LENGTH = 500
 
 
 class Layout(NamedTuple):
@@ -35,7 +35,7 @@ class Layout(NamedTuple):
 
     @property
     def descriptions_start(self) -> int:
-        return self.start + 8 * _FIRST + _RECORD.size * self.records
+        return self.start + 8 * _FIRST_RECORD + _RECORD.size * self.records
 
     @property
     def end(self) -> int:
@@ -63,24 +63,24 @@ class Writer:
         """Store a description, and return the reference that records use for it."""
         data = pack([_storable(field) if isinstance(field, str) else field for field in fields])
         data = len(data).to_bytes(2) + data
-        room, position = len(self._descriptions), self.words[_WRITTEN]
-        if position % room + len(data) > room:
-            position += -position % room
+        capacity, position = len(self._descriptions), self.words[_WRITTEN]
+        if position % capacity + len(data) > capacity:
+            position += -position % capacity
         self.words[_WRITTEN] = position + len(data)  # first, so readers distrust what is overwritten
-        self._descriptions[position % room : position % room + len(data)] = data
+        self._descriptions[position % capacity : position % capacity + len(data)] = data
         return position % _POSITIONS << VALUE_BITS
 
-    def add(self, moment: int, reference_and_value: int) -> None:
+    def add(self, timestamp: int, reference_and_value: int) -> None:
         words = self.words
         count = words[_COUNT]
-        at = _FIRST + count % self._records * 2
-        words[at] = moment
-        words[at + 1] = reference_and_value
+        offset = _FIRST_RECORD + count % self._records * 2
+        words[offset] = timestamp
+        words[offset + 1] = reference_and_value
         words[_COUNT] = count + 1
 
 
 def _storable(text: str) -> str:
-    return text[:_TEXT].encode(errors="replace").decode()
+    return text[:_MAX_TEXT_LENGTH].encode(errors="replace").decode()
 
 
 class Reading(NamedTuple):
@@ -100,22 +100,22 @@ class Reading(NamedTuple):
 def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
     """Return the records that the reader has not seen. `seen` maps ring IDs to the number of records already read."""
     count, _, number, _ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
-    name = f"{number:x}"
-    wanted = min(count, max(0, seen.get(name, 0)))
-    if wanted == count:
-        return Reading(name, count, [], {}, 0)
+    ring_id = f"{number:x}"
+    first_unseen = min(count, max(0, seen.get(ring_id, 0)))
+    if first_unseen == count:
+        return Reading(ring_id, count, [], {}, 0)
     data = os.pread(fd, layout.end - layout.start, layout.start)
     count_now, written, *_ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
     records, descriptions = [], {}
     # The oldest slot may be half overwritten.
-    for index in reversed(range(max(wanted, count_now + 1 - layout.records), count)):
-        moment, word = _RECORD.unpack_from(data, 8 * _FIRST + index % layout.records * _RECORD.size)
+    for index in reversed(range(max(first_unseen, count_now + 1 - layout.records), count)):
+        timestamp, word = _RECORD.unpack_from(data, 8 * _FIRST_RECORD + index % layout.records * _RECORD.size)
         position = word >> VALUE_BITS
         if position not in descriptions:
-            behind = (written - position) % _POSITIONS
-            if behind > layout.descriptions:
+            distance = (written - position) % _POSITIONS
+            if distance > layout.descriptions:
                 break
-            at = layout.descriptions_start - layout.start + (written - behind) % layout.descriptions + 2
-            descriptions[position] = unpack(data[at : at + int.from_bytes(data[at - 2 : at])])
-        records.append((moment, position, word & VALUE_MOST))
-    return Reading(name, count, records[::-1], descriptions, count - wanted - len(records))
+            offset = layout.descriptions_start - layout.start + (written - distance) % layout.descriptions + 2
+            descriptions[position] = unpack(data[offset : offset + int.from_bytes(data[offset - 2 : offset])])
+        records.append((timestamp, position, word & MAX_VALUE))
+    return Reading(ring_id, count, records[::-1], descriptions, count - first_unseen - len(records))

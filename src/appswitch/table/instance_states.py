@@ -15,7 +15,7 @@ from appswitch.model.states import CHECK, DRAIN, HOST, Mark, most_severe
 from appswitch.table import changes, events
 from appswitch.table.codec import encode_service, pack, read_service, unpack
 from appswitch.table.generations import Generations
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 
 class Marks:
@@ -28,21 +28,21 @@ class Marks:
         self,
         env: Any,
         services: Any,
-        writer: Writer,
+        writer: TableWriter,
         generations: Generations,
         keys_of: Callable[[int | None, Any], list[bytes]],
-        tell_router: Callable[[Sequence[bytes]], None],
+        notify_router: Callable[[Sequence[bytes]], None],
         *,
-        make: bool,
+        create: bool,
     ) -> None:
         self._env, self._services, self._writer, self._generations = env, services, writer, generations
-        self._keys_of, self._tell_router = keys_of, tell_router
-        self._marks = env.open_db(b"marks", create=make)
+        self._keys_of, self._notify_router = keys_of, notify_router
+        self._marks = env.open_db(b"marks", create=create)
 
     def of(self, program: int) -> dict[str, Mark]:
         """Return a program's marks by cause."""
         with self._env.begin() as txn:
-            return self._of(program, txn)
+            return self._read(program, txn)
 
     def reason(self, row: Service) -> str | None:
         """Return the reason for a row's state, or None if there is none or the row is another host's."""
@@ -55,16 +55,16 @@ class Marks:
         changed: dict[bytes, list[Event]] = {}
         with self._writer.transaction() as txn:
             for program in programs:
-                marks = {key: value for key, value in {**self._of(program, txn), cause: mark}.items() if value}
+                marks = {key: value for key, value in {**self._read(program, txn), cause: mark}.items() if value}
                 if marks:
                     txn.put(_key(program), pack(marks), db=self._marks)
                 else:
                     self.forget(program, txn)
                 keys = self._keys_of(None if program == HOST else program, txn)
-                changed |= {key: found for key in keys if (found := self._rewrite(key, txn))}
+                changed |= {key: row_events for key in keys if (row_events := self._update_row(key, txn))}
         if changed:
-            self._tell_router(list(changed))
-            events.add(self._env.path(), [event for found in changed.values() for event in found])
+            self._notify_router(list(changed))
+            events.add(self._env.path(), [event for row_events in changed.values() for event in row_events])
             if cause == DRAIN:
                 changes.wake(self._env.path(), DRAIN)
         if cause == CHECK:
@@ -72,13 +72,13 @@ class Marks:
 
     def applied(self, row: Service, txn: Any) -> Service:
         """Return a local row with the state that its marks give it."""
-        state = most_severe(self._of(HOST, txn), self._of(row.program, txn), row.instance).state
+        state = most_severe(self._read(HOST, txn), self._read(row.program, txn), row.instance).state
         return row if state == row.state else replace(row, state=state)
 
     def forget(self, program: int, txn: Any) -> None:
         txn.delete(_key(program), db=self._marks)
 
-    def _rewrite(self, key: bytes, txn: Any) -> list[Event]:
+    def _update_row(self, key: bytes, txn: Any) -> list[Event]:
         """Update the state of the row at `key`, and return the resulting events."""
         before = read_service(txn.get(key, db=self._services))
         row = self.applied(before, txn)
@@ -86,10 +86,10 @@ class Marks:
             txn.put(key, encode_service(row), db=self._services)
             self._generations.changed(row.vip, txn)
         return of_service(
-            before, row, most_severe(self._of(HOST, txn), self._of(row.program, txn), row.instance).reason
+            before, row, most_severe(self._read(HOST, txn), self._read(row.program, txn), row.instance).reason
         )
 
-    def _of(self, program: int, txn: Any) -> dict[str, Mark]:
+    def _read(self, program: int, txn: Any) -> dict[str, Mark]:
         value = txn.get(_key(program), db=self._marks)
         return {} if value is None else {cause: Mark(*mark) for cause, mark in unpack(value).items()}
 

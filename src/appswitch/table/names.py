@@ -27,8 +27,8 @@ class Match(NamedTuple):
 
 def vip_for(table: Table, name: str, client: Identity, container: Container | None) -> bytes | None:
     """Return the virtual IP of a name for this client, or None if the name is unknown or ambiguous."""
-    found = matches(table, name, client, container)
-    return found[0].vip if len(found) == 1 else None
+    candidates = matches(table, name, client, container)
+    return candidates[0].vip if len(candidates) == 1 else None
 
 
 def matches(table: Table, name: str, client: Identity, container: Container | None) -> list[Match]:
@@ -36,16 +36,16 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
 
     More than one match means that the name is ambiguous.
     """
-    if (found := _exact(table, name, client, container)) is not None:
-        return [found]
+    if (match := _exact_match(table, name, client, container)) is not None:
+        return [match]
     by_vip = {
-        each.vip: Match(each.name, each.vip)
-        for each in table.sandboxes.called(name)
+        sandbox.vip: Match(sandbox.name, sandbox.vip)
+        for sandbox in table.sandboxes.with_alias(name)
         # In Kubernetes a container's name is not an address, so it must not stand in for a missing Service.
-        if not (each.pod and container is not None and container.in_pod and container.plain)
-        and not _is_strangers(container, each)
-        and _may_reach(table, client, each)
-        and _may_answer_to(table, name, [(each.host, 0)])
+        if not (sandbox.pod and container is not None and container.in_pod and container.plain)
+        and not _is_other_project(container, sandbox)
+        and _may_reach(table, client, sandbox)
+        and _may_answer_to(table, name, [(sandbox.host, 0)])
     }
     return sorted(by_vip.values())
 
@@ -54,44 +54,46 @@ def overrides_engine(table: Table, name: str, client: Identity, container: Conta
     """Return whether a name that the engine also knows must resolve to its virtual IP: for balancing, health or
     peers.
     """
-    found = None if container.in_pod else _exact(table, name, client, container)
+    match = None if container.in_pod else _exact_match(table, name, client, container)
     own = table.sandboxes.of(container)
-    if found is None or own is None:
+    if match is None or own is None:
         return False
     neighbours = [
-        each
-        for each in table.sandboxes.under(found.vip)
-        if not (each.host or each.pod)
-        and _networks(own) & _networks(each)
-        and engine_tags.isolation_reason(client.tags, each.tags) is None
+        sandbox
+        for sandbox in table.sandboxes.under(match.vip)
+        if not (sandbox.host or sandbox.pod)
+        and _networks(own) & _networks(sandbox)
+        and engine_tags.isolation_reason(client.tags, sandbox.tags) is None
     ]
     return bool(neighbours) and (
-        not all(each.plain for each in neighbours) or any(claim.host for claim in table.claims(found.vip))
+        not all(sandbox.plain for sandbox in neighbours) or any(claim.host for claim in table.claims(match.vip))
     )
 
 
 def _networks(sandbox: Sandbox) -> set[str]:
-    return {each.network for each in sandbox.attachments if each.network and not each.isolated}
+    return {attachment.network for attachment in sandbox.attachments if attachment.network and not attachment.isolated}
 
 
-def _exact(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
+def _exact_match(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
     """Look up the name in the client's project, and then as it is. Skip names that are hidden from the client."""
     projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
-    for full in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
-        vip = table.vip_of(full)
-        if vip is not None and full != name and not _may_answer_to(table, name, _claimants(table, vip)):
+    for full_name in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
+        vip = table.vip_of(full_name)
+        if vip is not None and full_name != name and not _may_answer_to(table, name, _claimants(table, vip)):
             continue
         if vip is not None and not (
             container is not None and container.plain and _is_hidden(table, client, container, vip)
         ):
-            return Match(full, vip)
+            return Match(full_name, vip)
     return None
 
 
 def _may_answer_to(table: Table, short_name: str, claimants: Iterable[tuple[str, int]]) -> bool:
     """Return whether the policy's owners grant the name to all these hosts and user IDs."""
     owners = table.policy.owners()
-    return not owners or not any(owners.name_refusal(table.policy.claimant(*each), [short_name]) for each in claimants)
+    return not owners or not any(
+        owners.name_refusal(table.policy.claimant(*claimant), [short_name]) for claimant in claimants
+    )
 
 
 def _claimants(table: Table, vip: bytes) -> Iterator[tuple[str, int]]:
@@ -101,11 +103,13 @@ def _claimants(table: Table, vip: bytes) -> Iterator[tuple[str, int]]:
 def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:
     """Return whether a container must not see the names of this virtual IP."""
     holders = table.sandboxes.under(vip)
-    strangers = bool(container.access and holders) and all(_is_strangers(container, each) for each in holders)
-    return strangers or _is_separated(table, client, vip)
+    other_project = bool(container.access and holders) and all(
+        _is_other_project(container, sandbox) for sandbox in holders
+    )
+    return other_project or _is_separated(table, client, vip)
 
 
-def _is_strangers(container: Container | None, target: Sandbox) -> bool:
+def _is_other_project(container: Container | None, target: Sandbox) -> bool:
     """Return whether `target` is in another project and only one side is scoped, so that no tags separate them."""
     if container is None or not (container.plain and target.plain and container.owner and target.owner):
         return False
@@ -122,7 +126,7 @@ def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
 
     return (
         vip != client.vip
-        and all_apart([each.tags for each in table.sandboxes.under(vip)] or [()])
+        and all_apart([sandbox.tags for sandbox in table.sandboxes.under(vip)] or [()])
         and all_apart([row.tags for row in table.under(vip)])
     )
 
@@ -136,6 +140,6 @@ def _may_reach(table: Table, client: Identity, target: Sandbox) -> bool:
     if check(client.tags, target.tags).allowed:
         return True
     access = table.policy.access()
-    ours, theirs = access.party(client), target.party(access)
+    client_party, server_party = access.party(client), target.party(access)
     ports = {(0, TCP), *((row.port, row.proto) for row in table.under(target.vip))}
-    return any(access.verdict(ours, theirs, *port).allowed for port in ports)
+    return any(access.verdict(client_party, server_party, *port).allowed for port in ports)

@@ -38,19 +38,19 @@ class Outcomes(Recorder):
         to: _Address,
         rule: str,
         flow: Flow | None = None,
-        began: int = 0,
+        started_at: int = 0,
         program: int = 0,
     ) -> None:
         """Count and store a denial. Omit `flow` if only the client's host should record one."""
         self._count("denied")
         if flow is not None:
-            self.add(flow.to_part(service).denied(rule), began)
-        _list(self._table, client, (flow.program or 0) if flow else program, service, to, rule)
+            self.add(flow.to_part(service).denied(rule), started_at)
+        _store_denial(self._table, client, (flow.program or 0) if flow else program, service, to, rule)
 
     def audit(self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address) -> None:
         """Store a connection among the denials if an `audit` rule allowed it. Equal ones are stored once a second."""
         if verdict.audit:
-            _list_audit(int(time.monotonic()), self._table, client, program, service, to, verdict.rule)
+            _store_audit(int(time.monotonic()), self._table, client, program, service, to, verdict.rule)
 
     def audit_decision(self, decision: Decision, program: int, to: _Address) -> None:
         """Call `audit` for each verdict by which a routing decision allows the connection."""
@@ -61,15 +61,17 @@ class Outcomes(Recorder):
             service = decision.service if isinstance(decision, ByEngine) else ""
             self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to)
 
-    def rejected(self, client: Identity, decision: Deny | Refuse, to: _Address, flow: Flow, began: int = 0) -> None:
+    def rejected(
+        self, client: Identity, decision: Deny | Refuse, to: _Address, flow: Flow, started_at: int = 0
+    ) -> None:
         """Count and record a connection that a routing decision has denied or refused."""
         if isinstance(decision, Deny):
-            self.denied(client, decision.service, to, decision.rule, flow, began)
+            self.denied(client, decision.service, to, decision.rule, flow, started_at)
             return
         flow = flow.decided(decision)
         if flow.verdict == REFUSED:
             self._count("refused")
-        self.add(flow, began)
+        self.add(flow, started_at)
 
     def named(self, client: Party, source: bytes) -> Party:
         """Return a remote client with a name to record it under, because version 0.1.0 sends none."""
@@ -104,20 +106,20 @@ class Outcomes(Recorder):
         """Record that a client that is not a local program was denied access to the instance `row`."""
         denial = row.label or unpack(row.vip), (row.vip, row.port), rule
         if per_datagram:
-            _list(self._table, client, 0, *denial)
+            _store_denial(self._table, client, 0, *denial)
         else:
             self.denied(client, *denial, to_instance(client.label, row))
 
 
 @lru_cache(maxsize=1024)
-def _list_audit(
+def _store_audit(
     second: int, table: Table, client: Party, program: int, service: str | None, to: _Address, rule: str
 ) -> None:
     """Store an audit entry. The cache, whose key includes `second`, suppresses repeats within a second."""
-    _list(table, client, program, service or unpack(to[0]), to, f"audit: allowed by {rule}")
+    _store_denial(table, client, program, service or unpack(to[0]), to, f"audit: allowed by {rule}")
 
 
-def _list(table: Table, client: Party | Identity, program: int, service: str, to: _Address, rule: str) -> None:
+def _store_denial(table: Table, client: Party | Identity, program: int, service: str, to: _Address, rule: str) -> None:
     try:
         table.add_denial(
             client=client.label,

@@ -11,15 +11,15 @@ from collections.abc import Sequence
 
 from appswitch.table.codec import pack, unpack
 
-NAME = "router.sock"
+SOCKET_NAME = "router.sock"
 #: Sent in place of a key when one of this host's records has changed.
 RECORDS = b"records"
 #: If more keys than this have changed, none are sent, and the router compares everything.
-KEYS = 200
+MAX_KEYS = 200
 _FLAGS = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 
 
-class Poke:
+class RouterNotifier:
     """Sends notifications to the router's socket at `path`, which need not exist."""
 
     def __init__(self, path: str) -> None:
@@ -31,7 +31,7 @@ class Poke:
         try:
             if self._socket is None:
                 self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
-            self._socket.sendto(pack(keys if len(keys) <= KEYS else []), _FLAGS, self._path)
+            self._socket.sendto(pack(keys if len(keys) <= MAX_KEYS else []), _FLAGS, self._path)
         except OSError:
             pass  # there is no router, or it is busy and will compare later
 

@@ -17,7 +17,7 @@ from appswitch.table.codec import pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.owners import StoredOwners
 from appswitch.table.records import Records
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 #: The kind of record that maps a host's user IDs to names.
 USERS = "users"
@@ -35,41 +35,41 @@ class PolicyTable:
     def __init__(
         self,
         env: Any,
-        writer: Writer,
+        writer: TableWriter,
         generations: Generations,
         records: Records,
         claims: Claims,
         *,
-        make: bool,
+        create: bool,
     ) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self._records, self._own_name = records, claims.own_name
-        self.database = env.open_db(b"policy", create=make)
-        self._access, self._as_of, self._head = Access(), -1, None
+        self.database = env.open_db(b"policy", create=create)
+        self._access, self._access_generation, self._head = Access(), -1, None
         self._stored_owners = StoredOwners(self.database, claims, generations, self.claimant)
-        self._owners, self._owners_as_of = NO_OWNERS, -1
+        self._owners, self._owners_generation = NO_OWNERS, -1
         records.in_transaction[USERS] = generations.all_changed
 
     def access(self) -> Access:
         """Return the current `Access`. It is cached until the policy or an input changes, so this takes 1 or 2 µs."""
         with self._env.begin() as txn:
             generation = self._generations.of_all(txn)
-            if generation != self._as_of:
+            if generation != self._access_generation:
                 policy, head = self._access.policy, txn.get(_HEAD, db=self.database)
                 if head != self._head:
                     _, title, *default = unpack(head)
                     policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
                 policy = policy and policy._replace(owners=self._stored_owners.read(txn))
                 self._access = Access(policy, self._host(txn), cache(self._user_name), cache(self.capabilities))
-                self._as_of, self._head = generation, head
+                self._access_generation, self._head = generation, head
         return self._access
 
     def owners(self) -> Owners:
         """Return the policy's owners without loading its rules. They are cached until they change."""
         with self._env.begin() as txn:
             generation = self._generations.of_all(txn)
-            if generation != self._owners_as_of:
-                self._owners, self._owners_as_of = self._stored_owners.read(txn), generation
+            if generation != self._owners_generation:
+                self._owners, self._owners_generation = self._stored_owners.read(txn), generation
         return self._owners
 
     def lacks_owners(self) -> bool:

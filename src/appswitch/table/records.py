@@ -12,19 +12,19 @@ from typing import Any, NamedTuple
 
 from appswitch.table import changes
 from appswitch.table.codec import host_id, pack, unpack
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 #: The maximum sizes in bytes of a key and of a packed value.
-KEY_MOST, VALUE_MOST = 200, 65_000
+MAX_KEY_SIZE, MAX_VALUE_SIZE = 200, 65_000
 #: A kind of record, which says that the switch is going down while programs run, and the next one will adopt them.
 STANDBY = "standby"
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
-Name = tuple[str, str]
-"""Kind and key."""
+RecordName = tuple[str, str]
+"""A record's kind and key."""
 
 
-class Record(NamedTuple):
+class HostRecord(NamedTuple):
     """One record. `host` is its author, or "" for this host."""
 
     host: str
@@ -32,18 +32,18 @@ class Record(NamedTuple):
     value: Any
 
 
-def is_name(kind: str, key: str) -> bool:
-    return bool(_KIND.fullmatch(kind)) and len(key.encode()) <= KEY_MOST
+def is_valid_name(kind: str, key: str) -> bool:
+    return bool(_KIND.fullmatch(kind)) and len(key.encode()) <= MAX_KEY_SIZE
 
 
 class Records:
     """The records database of the `Table` in `directory`. `notify_router` is called after a local record changes."""
 
     def __init__(
-        self, env: Any, directory: str, writer: Writer, tell_router: Callable[[], None], *, make: bool
+        self, env: Any, directory: str, writer: TableWriter, notify_router: Callable[[], None], *, create: bool
     ) -> None:
-        self._env, self._directory, self._writer, self._tell_router = env, directory, writer, tell_router
-        self.database = env.open_db(b"records", create=make)
+        self._env, self._directory, self._writer, self._notify_router = env, directory, writer, notify_router
+        self.database = env.open_db(b"records", create=create)
         #: Hooks by kind, called once with each transaction that changes records of that kind.
         self.in_transaction: dict[str, Callable[[Any], None]] = {}
         #: Hooks by kind, called for each changed record with its host, key, old value, new value and the transaction.
@@ -54,10 +54,10 @@ class Records:
         full.
         """
         packed = None if value is None else pack(value)
-        if not is_name(kind, key) or len(packed or b"") > VALUE_MOST:
+        if not is_valid_name(kind, key) or len(packed or b"") > MAX_VALUE_SIZE:
             raise ValueError(f"no record can be of kind {kind!r} with such a key and value")
         if self.apply("", {(kind, key): packed}):
-            self._tell_router()
+            self._notify_router()
 
     def get(self, kind: str, key: str, host: str = "") -> Any:
         """Return a record's value, or None if there is none."""
@@ -67,48 +67,50 @@ class Records:
     def has(self, kind: str, key: str, host: str, txn: Any) -> bool:
         return txn.get(_key(kind, key, host), db=self.database) is not None
 
-    def of_kind(self, kind: str) -> list[Record]:
+    def of_kind(self, kind: str) -> list[HostRecord]:
         """Return the records of one kind from all hosts, this host's first."""
-        return [Record(host, key, unpack(value)) for host, _, key, value in self._below(f"{kind}/".encode())]
+        return [HostRecord(host, key, unpack(value)) for host, _, key, value in self._with_prefix(f"{kind}/".encode())]
 
     def watch(self, kind: str) -> changes.Watcher:
         return changes.Watcher(self._directory, kind)
 
     # for the router
 
-    def of_host(self, host: str) -> dict[Name, bytes]:
+    def of_host(self, host: str) -> dict[RecordName, bytes]:
         """Return the packed values of all records of one host."""
         wanted = host_id(host)
         with self._env.begin() as txn:
             keys = txn.cursor(self.database).iternext(values=False)
-            its = [unpack(txn.get(key, db=self.database)) for key in keys if key.partition(b"/")[2].startswith(wanted)]
-        return {(kind, key): value for _, kind, key, value in its}
+            stored = [
+                unpack(txn.get(key, db=self.database)) for key in keys if key.partition(b"/")[2].startswith(wanted)
+            ]
+        return {(kind, key): value for _, kind, key, value in stored}
 
     def hosts(self) -> set[str]:
-        return {host for host, *_ in self._below(b"")}
+        return {host for host, *_ in self._with_prefix(b"")}
 
-    def apply(self, host: str, values: Mapping[Name, bytes | None]) -> bool:
+    def apply(self, host: str, values: Mapping[RecordName, bytes | None]) -> bool:
         """Write a host's packed values; None deletes one. Return whether anything changed."""
         changed = set()
         with self._writer.transaction() as txn:
             for (kind, key), value in values.items():
-                place, stored = _key(kind, key, host), None if value is None else pack([host, kind, key, value])
-                if (before := txn.get(place, db=self.database)) == stored:
+                db_key, stored = _key(kind, key, host), None if value is None else pack([host, kind, key, value])
+                if (before := txn.get(db_key, db=self.database)) == stored:
                     continue
                 changed.add(kind)
                 if kind in self.on_change:
                     self.on_change[kind](host, key, _value(before), _value(stored), txn)
                 if stored is None:
-                    txn.delete(place, db=self.database)
+                    txn.delete(db_key, db=self.database)
                 else:
-                    txn.put(place, stored, db=self.database)
+                    txn.put(db_key, stored, db=self.database)
             for kind in changed & self.in_transaction.keys():
                 self.in_transaction[kind](txn)
         for kind in changed:
             changes.wake(self._directory, kind)
         return bool(changed)
 
-    def _below(self, prefix: bytes) -> Iterator[tuple[str, str, str, bytes]]:
+    def _with_prefix(self, prefix: bytes) -> Iterator[tuple[str, str, str, bytes]]:
         with self._env.begin() as txn:
             cursor = txn.cursor(self.database)
             if cursor.set_range(prefix):

@@ -18,7 +18,7 @@ from appswitch.model.service import Service, program_of
 from appswitch.table.codec import host_id, open_new_database, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.records import Records
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 #: The kind of the records. Their key is the sandbox's ID.
 KIND = "sandbox"
@@ -26,27 +26,27 @@ _ADDRESS, _VIP, _ALIAS = b"a", b"v", b"n"
 _MAX_ALIAS = 200
 
 
-class Sandboxes:
+class SandboxTable:
     """The sandbox index in the LMDB environment of a `Table`. `program` returns the record of a local program."""
 
     def __init__(
         self,
         env: Any,
-        writer: Writer,
+        writer: TableWriter,
         generations: Generations,
         records: Records,
         program: Callable[[int], Mapping[str, Any] | None],
         *,
-        make: bool,
+        create: bool,
     ) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self._records, self._program = records, program
-        self.database = open_new_database(env, b"sandboxes", make=make)
-        records.on_change[KIND] = self._changed
+        self.database = open_new_database(env, b"sandboxes", create=create)
+        records.on_change[KIND] = self._on_record_changed
 
-    def put(self, id_: int, found: Sandbox | None) -> None:
+    def put(self, id_: int, box: Sandbox | None) -> None:
         """Write a local sandbox; None deletes it. Raises OSError if the disk is full."""
-        self._records.put(KIND, str(id_), found and found.value())
+        self._records.put(KIND, str(id_), box and box.value())
 
     def get(self, id_: int, host: str = "") -> Sandbox | None:
         return Sandbox.from_record(host, self._records.get(KIND, str(id_), host)) if id_ else None
@@ -59,7 +59,7 @@ class Sandboxes:
 
     def at(self, address: bytes, viewer: Sandbox | None) -> Sandbox | None:
         """Return the sandbox that an engine's address means to a client in `viewer` (None outside containers)."""
-        return sandbox.sandbox_at(self._below(_ADDRESS + address), address, viewer)
+        return sandbox.sandbox_at(self._with_prefix(_ADDRESS + address), address, viewer)
 
     def addresses(self, txn: Any) -> set[bytes]:
         """Return the addresses of all sandboxes."""
@@ -68,19 +68,19 @@ class Sandboxes:
 
     def under(self, vip: bytes) -> list[Sandbox]:
         """Return the sandboxes with this virtual IP."""
-        return self._below(_VIP + vip)
+        return self._with_prefix(_VIP + vip)
 
-    def called(self, alias: str) -> list[Sandbox]:
+    def with_alias(self, alias: str) -> list[Sandbox]:
         """Return the sandboxes with a container whose unscoped name is `alias`."""
-        return self._below(_alias_key(alias))
+        return self._with_prefix(_alias_key(alias))
 
-    def owns(self, found: Sandbox, row: Service) -> bool:
+    def owns(self, box: Sandbox, row: Service) -> bool:
         """Return whether `row` belongs to a program in the sandbox. Execs into another host's sandbox are not known."""
-        if row.host != found.host:
+        if row.host != box.host:
             return False
-        if program_of(row.instance) in found.programs:
+        if program_of(row.instance) in box.programs:
             return True
-        return not row.remote and (self._program(row.program) or {}).get("sandbox") == found.id
+        return not row.remote and (self._program(row.program) or {}).get("sandbox") == box.id
 
     def visible(
         self, client: Identity, container: Container | None, rows: Iterable[Service], destination: bytes
@@ -98,8 +98,8 @@ class Sandboxes:
                 if (own is not None and self.owns(own, row))
                 or (others and engine_tags.isolation_reason(client.tags, row.tags) is None)
             ]
-        private = [] if by_vip else [found for found in self.under(client.vip) if found.private]
-        return [row for row in rows if not any(self.owns(found, row) for found in private)]
+        private = [] if by_vip else [box for box in self.under(client.vip) if box.private]
+        return [row for row in rows if not any(self.owns(box, row) for box in private)]
 
     def reindex(self) -> None:
         """Index the records that a released version has stored without knowing their kind."""
@@ -107,32 +107,38 @@ class Sandboxes:
         with self._writer.transaction() as txn:
             for host, key, value in records:
                 if self._records.has(KIND, key, host, txn):
-                    self._changed(host, key, None, value, txn, replace=False)
+                    self._on_record_changed(host, key, None, value, txn, replace=False)
 
-    def _below(self, prefix: bytes) -> list[Sandbox]:
+    def _with_prefix(self, prefix: bytes) -> list[Sandbox]:
         if self.database is None:
             return []
-        found = []
+        boxes = []
         with self._env.begin() as txn:
             cursor = txn.cursor(self.database)
             if cursor.set_range(prefix):
                 for key, value in cursor:
                     if not key.startswith(prefix):
                         break
-                    found.append(Sandbox.from_record(*unpack(value)))
-        return [each for each in found if each is not None]
+                    boxes.append(Sandbox.from_record(*unpack(value)))
+        return [each for each in boxes if each is not None]
 
-    def _changed(self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True) -> None:
+    def _on_record_changed(
+        self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True
+    ) -> None:
         """Update the index for a record that has changed."""
         old, new = Sandbox.from_record(host, before), Sandbox.from_record(host, after)
         suffix = host_id(host) + key.encode()
-        for found in filter(None, (old, new)):
-            places = [addresses.pack(each.address) for each in found.attachments]
-            for place in (found.vip, *places):
-                self._generations.changed(place, txn)
-            prefixes = [_VIP + found.vip, *(_ADDRESS + place for place in places), *map(_alias_key, found.aliases)]
+        for box in filter(None, (old, new)):
+            packed_addresses = [addresses.pack(attachment.address) for attachment in box.attachments]
+            for address in (box.vip, *packed_addresses):
+                self._generations.changed(address, txn)
+            prefixes = [
+                _VIP + box.vip,
+                *(_ADDRESS + address for address in packed_addresses),
+                *map(_alias_key, box.aliases),
+            ]
             for prefix in prefixes:
-                if found is new:
+                if box is new:
                     txn.put(prefix + suffix, pack([host, after]), db=self.database, overwrite=replace)
                 else:
                     txn.delete(prefix + suffix, db=self.database)

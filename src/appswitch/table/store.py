@@ -24,10 +24,10 @@ from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import TCP, PeerEndpoint, Service
 from appswitch.table import changes as watchers
 from appswitch.table import events, gateways
-from appswitch.table.claims import Claims, allowed, one_of_each_host
+from appswitch.table.claims import Claims, one_of_each_host, visible_rows
 from appswitch.table.cluster_ips import ClusterIps
 from appswitch.table.codec import (
-    OWN,
+    OWN_HOST_ID,
     decode_service,
     encode_service,
     host_id,
@@ -42,19 +42,19 @@ from appswitch.table.codec import (
 from appswitch.table.denials import Denials
 from appswitch.table.generations import Generations
 from appswitch.table.instance_states import Marks
-from appswitch.table.poke import NAME, RECORDS, Poke
+from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import Records
-from appswitch.table.sandboxes import Sandboxes
+from appswitch.table.sandboxes import SandboxTable
 from appswitch.table.trust import RECORD_KINDS, TrustTable
-from appswitch.table.writing import Writer, no_room
+from appswitch.table.writing import TableWriter, translate_error
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
 #: Rows per transaction in a large write. Other writers wait meanwhile, for about a millisecond.
-AT_ONCE = 64
+BATCH_SIZE = 64
 
 #: The bytes reserved on disk for a new table, and for its lock file (enough for `max_readers` below).
-RESERVED, _LOCK_FILE = 1 << 20, 40 << 10
+RESERVED, _LOCK_FILE_SIZE = 1 << 20, 40 << 10
 _ID = struct.Struct("!Q")
 
 
@@ -63,11 +63,11 @@ def make(path: str) -> None:
 
     Without the reserve, a full disk would even prevent deleting rows, and touching LMDB's lock file would raise SIGBUS.
     """
-    reserve(os.path.join(path, "lock.mdb"), _LOCK_FILE)
+    reserve(os.path.join(path, "lock.mdb"), _LOCK_FILE_SIZE)
     try:
         Table(path).close()
     except lmdb.Error as error:
-        raise no_room(error) from None
+        raise translate_error(error) from None
     reserve(os.path.join(path, "data.mdb"), RESERVED)
 
 
@@ -104,34 +104,42 @@ class Table:
             mode=0o600,
         )
         self._env.reader_check()  # frees the slots of readers that were killed
-        make = not readonly
+        create = not readonly
         # The table is full at half of its pages, because LMDB writes changed pages before it frees the old ones.
-        self._full_at = self._env.info()["map_size"] // self._env.stat()["psize"] // 2
-        self._services = self._env.open_db(b"services", create=make)
+        self._max_pages = self._env.info()["map_size"] // self._env.stat()["psize"] // 2
+        self._services = self._env.open_db(b"services", create=create)
         #: An index of this host's services, which are few among many. A key is the program's number plus the row's key.
-        self._own = self._env.open_db(b"own", create=make)
-        self._programs = self._env.open_db(b"programs", create=make)
-        self._generations = Generations(self._env, make=make)
-        self._writer = Writer(self._env, path, self._wake_watchers, readonly=readonly)
-        self._claims = Claims(self._env, self._writer, self._generations, make=make)
-        denials = Denials(self._env, self._writer, make=make)
+        self._own = self._env.open_db(b"own", create=create)
+        self._programs = self._env.open_db(b"programs", create=create)
+        self._generations = Generations(self._env, create=create)
+        self._writer = TableWriter(self._env, path, self._wake_watchers, readonly=readonly)
+        self._claims = Claims(self._env, self._writer, self._generations, create=create)
+        denials = Denials(self._env, self._writer, create=create)
         self._denials, self.add_denial, self.denials = denials.database, denials.add, denials.all
-        self._members = self._env.open_db(b"members", create=make)
-        self._relays = self._env.open_db(b"relays", create=make)
-        self._poke = Poke(os.path.join(os.path.dirname(os.path.abspath(path)), NAME))
+        self._members = self._env.open_db(b"members", create=create)
+        self._relays = self._env.open_db(b"relays", create=create)
+        self._notify_router = RouterNotifier(os.path.join(os.path.dirname(os.path.abspath(path)), SOCKET_NAME))
         self.marks = Marks(
-            self._env, self._services, self._writer, self._generations, self._own_keys, self._poke, make=make
+            self._env,
+            self._services,
+            self._writer,
+            self._generations,
+            self._own_keys,
+            self._notify_router,
+            create=create,
         )
-        self.records = Records(self._env, path, self._writer, partial(self._poke, [RECORDS]), make=make)
-        self.policy = PolicyTable(self._env, self._writer, self._generations, self.records, self._claims, make=make)
-        self.sandboxes = Sandboxes(self._env, self._writer, self._generations, self.records, self.program, make=make)
-        self.cluster_ips = ClusterIps(self._env, self._writer, self._generations, make=make)
-        self.trust = TrustTable(self._env, self._writer, self._generations, make=make)
+        self.records = Records(self._env, path, self._writer, partial(self._notify_router, [RECORDS]), create=create)
+        self.policy = PolicyTable(self._env, self._writer, self._generations, self.records, self._claims, create=create)
+        self.sandboxes = SandboxTable(
+            self._env, self._writer, self._generations, self.records, self.program, create=create
+        )
+        self.cluster_ips = ClusterIps(self._env, self._writer, self._generations, create=create)
+        self.trust = TrustTable(self._env, self._writer, self._generations, create=create)
 
     def close(self) -> None:
         self._env.close()
         self._writer.close()
-        self._poke.close()
+        self._notify_router.close()
 
     def _wake_watchers(self) -> None:
         if self._generations.is_dirty:
@@ -183,13 +191,13 @@ class Table:
                     rows.append(decode_service(value))
             barred = self._claims.barred(vip, txn)
         if barred:
-            rows = allowed(rows, barred, None if client is None else (client.vip, client.name, client.uid))
+            rows = visible_rows(rows, barred, None if client is None else (client.vip, client.name, client.uid))
         return rows, bool(rows) or barred is not None
 
-    def _check_room(self) -> None:
+    def _check_capacity(self) -> None:
         """Raise OSError if the remaining space is needed for deletions."""
-        last = self._full_at
-        if self._env.info()["last_pgno"] < last:
+        max_pages = self._max_pages
+        if self._env.info()["last_pgno"] < max_pages:
             return
         with self._env.begin() as txn:
             own = (self._services, self._own, self._programs, self._denials, self._members, self._relays)
@@ -201,19 +209,19 @@ class Table:
                 self.cluster_ips.database,
             )
             stats = [txn.stat(database) for database in (*own, *parts)]
-        if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= last:
+        if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= max_pages:
             raise OSError(errno.ENOSPC, "it is full")
 
     def put_service(self, row: Service) -> None:
         """Write a row of this host, with the state that its marks give it. Raises OSError if the table is full."""
-        self._check_room()
+        self._check_capacity()
         key = service_key(row)
         with self._writer.transaction() as txn:
             row = self.marks.applied(row, txn)
             before = txn.replace(key, encode_service(row), db=self._services)
             txn.put(_ID.pack(row.program) + key, b"", db=self._own)
             self._generations.changed(row.vip, txn)
-        self._poke([key])
+        self._notify_router([key])
         events.add(self.directory, event.of_service(before and read_service(before), row))
 
     def delete_services(self, rows: list[Service]) -> int:
@@ -221,20 +229,20 @@ class Table:
         keys = [service_key(row) for row in rows if not row.remote]
         if not keys:
             return 0
-        gone: list[event.Event] = []
-        for start in range(0, len(keys), AT_ONCE):
+        deletions: list[event.Event] = []
+        for start in range(0, len(keys), BATCH_SIZE):
             with self._writer.transaction() as txn:
-                for key in keys[start : start + AT_ONCE]:
-                    gone += self._delete(key, txn)
-        self._poke(keys)
-        events.add(self.directory, gone)
-        return len(gone)
+                for key in keys[start : start + BATCH_SIZE]:
+                    deletions += self._delete(key, txn)
+        self._notify_router(keys)
+        events.add(self.directory, deletions)
+        return len(deletions)
 
     def _delete(self, key: bytes, txn: Any) -> list[event.Event]:
         """Delete the row at `key`. Return its event if it was a row of this host."""
         self._generations.changed(vip_of_key(key), txn)
         value = txn.pop(key, db=self._services)
-        if value is None or host_of_key(key) != OWN:
+        if value is None or host_of_key(key) != OWN_HOST_ID:
             return []
         row = read_service(value)
         txn.delete(_ID.pack(row.program) + key, db=self._own)
@@ -274,42 +282,42 @@ class Table:
         """Return the rows at a virtual IP, for all ports and hosts."""
         with self._env.begin() as txn:
             cursor = txn.cursor(self._services)
-            found = []
+            rows = []
             if cursor.set_range(vip):
                 for key, value in cursor:
                     if vip_of_key(key) != vip:
                         break
-                    found.append(decode_service(value))
-        return found
+                    rows.append(decode_service(value))
+        return rows
 
     # rows of other hosts, for the router ------------------------------------------------------------
 
     def host_keys(self, host: str) -> list[bytes]:
         """Return the keys of one host's rows."""
-        wanted = host_id(host)
+        wanted_id = host_id(host)
         with self._env.begin() as txn:
             keys = txn.cursor(self._services).iternext(keys=True, values=False)
-            return [bytes(key) for key in keys if host_of_key(key) == wanted]
+            return [bytes(key) for key in keys if host_of_key(key) == wanted_id]
 
     def replace_host_rows(self, host: str, rows: Iterable[Service]) -> None:
         """Replace all rows of another host."""
         new: dict[bytes, Service | None] = {service_key(row): row for row in rows}
-        gone = dict.fromkeys(key for key in self.host_keys(host) if key not in new)
-        self.apply_host_changes(host, gone | new)
+        removed = dict.fromkeys(key for key in self.host_keys(host) if key not in new)
+        self.apply_host_changes(host, removed | new)
 
     def apply_host_changes(self, host: str, changes: Mapping[bytes, Service | None]) -> None:
         """Write another host's rows in batches; None deletes one.
 
         Raises ValueError if a key or row does not belong to `host`, or if `host` is this host.
         """
-        wanted = host_id(host)
+        wanted_id = host_id(host)
         items = list(changes.items())
-        if wanted == OWN or not all(
-            host_of_key(key) == wanted and (row is None or (row.host == host and service_key(row) == key))
+        if wanted_id == OWN_HOST_ID or not all(
+            host_of_key(key) == wanted_id and (row is None or (row.host == host and service_key(row) == key))
             for key, row in items
         ):
             raise ValueError(f"rows that are not of host {host!r}")
-        for batch in self._writer.batches(items, AT_ONCE):
+        for batch in self._writer.batches(items, BATCH_SIZE):
             values = [None if row is None else encode_service(row) for _, row in batch]
             with self._writer.transaction() as txn:
                 for (key, _), value in zip(batch, values, strict=True):
@@ -325,27 +333,27 @@ class Table:
             value = txn.get(host_id(host), db=self._relays)
         if value is None:
             return None
-        _, address, port, life = unpack(value)
-        return PeerEndpoint((address, port), life)
+        _, address, port, incarnation = unpack(value)
+        return PeerEndpoint((address, port), incarnation)
 
-    def set_relay(self, host: str, place: PeerEndpoint | None) -> None:
+    def set_relay(self, host: str, endpoint: PeerEndpoint | None) -> None:
         """Write a host's relay endpoint; None deletes it. Raises OSError if the disk is full."""
         with self._writer.transaction() as txn:
-            if place is None:
+            if endpoint is None:
                 txn.delete(host_id(host), db=self._relays)
             else:
-                txn.put(host_id(host), pack([host, *place.address, place.life]), db=self._relays)
+                txn.put(host_id(host), pack([host, *endpoint.address, endpoint.life]), db=self._relays)
         if not host:
-            self._poke([])
+            self._notify_router([])
 
     def hosts(self) -> set[str]:
         """Return the other hosts that have anything in the table."""
         with self._env.begin() as txn:
-            found = self._claims.hosts(txn)
-            found |= {str(unpack(value)[0]) for value in txn.cursor(self._relays).iternext(keys=False)}
+            hosts = self._claims.hosts(txn)
+            hosts |= {str(unpack(value)[0]) for value in txn.cursor(self._relays).iternext(keys=False)}
             for value in one_of_each_host(txn.cursor(self._services), host_of_key):
-                found.add(read_service(value).host)
-        return (found | self.records.hosts()) - {""}
+                hosts.add(read_service(value).host)
+        return (hosts | self.records.hosts()) - {""}
 
     def counts(self) -> Counter[str]:
         """Return the number of rows of each other host."""
@@ -361,7 +369,7 @@ class Table:
 
     def set_members(self, changes: Mapping[str, dict[str, Any] | None]) -> None:
         """Write members' records; None deletes one."""
-        for batch in self._writer.batches(list(changes.items()), AT_ONCE):
+        for batch in self._writer.batches(list(changes.items()), BATCH_SIZE):
             with self._writer.transaction() as txn:
                 for name, record in batch:
                     if record is None:
@@ -395,21 +403,21 @@ class Table:
         """Delete a program's record and its remaining rows."""
         gateways.put_publications(self.records, number, None)
         with self._env.begin() as txn:
-            many = self._own_keys(number, txn)[AT_ONCE:]
-        gone: list[event.Event] = []
-        for batch in self._writer.batches(many, AT_ONCE):
+            excess_keys = self._own_keys(number, txn)[BATCH_SIZE:]
+        deletions: list[event.Event] = []
+        for batch in self._writer.batches(excess_keys, BATCH_SIZE):
             with self._writer.transaction() as txn:
                 for key in batch:
-                    gone += self._delete(key, txn)
+                    deletions += self._delete(key, txn)
         with self._writer.transaction() as txn:
             before = txn.pop(_ID.pack(number), db=self._programs)
             self.marks.forget(number, txn)
-            left = self._own_keys(number, txn)
-            for key in left:
-                gone += self._delete(key, txn)
-        if left:
-            self._poke([*left, *many])
-        events.add(self.directory, gone + event.of_program(number, before and unpack(before), None))
+            remaining_keys = self._own_keys(number, txn)
+            for key in remaining_keys:
+                deletions += self._delete(key, txn)
+        if remaining_keys:
+            self._notify_router([*remaining_keys, *excess_keys])
+        events.add(self.directory, deletions + event.of_program(number, before and unpack(before), None))
 
     def programs(self) -> dict[int, dict[str, Any]]:
         with self._env.begin() as txn:
@@ -429,7 +437,7 @@ class Table:
         """Replace this host's claims to a virtual IP. An empty list releases it."""
         with self._writer.transaction() as txn:
             self._claims.set_own(vip, claims, txn)
-        self._poke([vip])
+        self._notify_router([vip])
 
     def apply_host_claims(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
         """Write another host's claims by virtual IP; an empty list releases one. Raises ValueError for foreign

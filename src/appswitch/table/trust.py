@@ -8,7 +8,7 @@ from typing import Any
 from appswitch.model import tunnel
 from appswitch.table.codec import open_new_database
 from appswitch.table.generations import Generations
-from appswitch.table.writing import Writer
+from appswitch.table.writing import TableWriter
 
 #: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, and which hosts it
 #: cannot reach through the tunnel.
@@ -19,9 +19,9 @@ _AUTHORITY = b"authority"
 class TrustTable:
     """The trust database in a `Table`'s LMDB environment. Only the router writes it, and only if trust is enforced."""
 
-    def __init__(self, env: Any, writer: Writer, generations: Generations, *, make: bool) -> None:
+    def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
-        self._database = open_new_database(env, b"trust", make=make)
+        self._database = open_new_database(env, b"trust", create=create)
 
     def authority(self) -> bytes | None:
         """Return the certificate authority's public key, or None unless trust is enforced."""

@@ -13,12 +13,12 @@ import struct
 import time
 
 #: The name of the lock file in the table's directory.
-NAME = "turns"
+FILE_NAME = "turns"
 #: Seconds that a large change sleeps before it checks for waiters. A process that has just slept keeps its processor
 #: for a while. Without the pause it would often be preempted in a transaction, while holding the write lock.
 PAUSE = 0.0002
 #: The maximum wait in seconds before each transaction, because a waiter may be stopped, or may keep returning.
-PATIENCE = 0.01
+MAX_WAIT = 0.01
 
 _FLOCK = struct.Struct("hhqqi4x")
 
@@ -37,7 +37,7 @@ class Turns:
         """Open the lock file in the table's directory `path`, which is None for a process that never writes."""
         self._fd = -1
         if path is not None:
-            self._fd = os.open(os.path.join(path, NAME), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
+            self._fd = os.open(os.path.join(path, FILE_NAME), os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
 
     def close(self) -> None:
         if self._fd >= 0:
@@ -60,13 +60,13 @@ class Turns:
 
     def others_wait(self) -> bool:
         """Return whether another process, or another handle of this one, is waiting for the write lock."""
-        found: bytes = fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, _TEST)
-        return bool(_FLOCK.unpack(found)[0] != fcntl.F_UNLCK)
+        lock: bytes = fcntl.fcntl(self._fd, fcntl.F_OFD_GETLK, _TEST)
+        return bool(_FLOCK.unpack(lock)[0] != fcntl.F_UNLCK)
 
     def give_way(self) -> None:
         """Sleep at least once, and then until no other writer waits or MAX_WAIT has passed."""
-        until = time.monotonic() + PATIENCE
+        deadline = time.monotonic() + MAX_WAIT
         while True:
             time.sleep(PAUSE)
-            if not self.others_wait() or time.monotonic() >= until:
+            if not self.others_wait() or time.monotonic() >= deadline:
                 return

@@ -15,7 +15,7 @@ from appswitch.table.turns import Turns
 T = TypeVar("T")
 
 
-def no_room(error: lmdb.Error) -> Exception:
+def translate_error(error: lmdb.Error) -> Exception:
     """Convert an LMDB error to OSError if a full disk or table caused it. Return any other error unchanged."""
     if isinstance(error, lmdb.DiskError | lmdb.MapFullError):
         return OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
@@ -24,11 +24,11 @@ def no_room(error: lmdb.Error) -> Exception:
     return error
 
 
-class Writer:
+class TableWriter:
     """Writes to the LMDB environment of the `Table` in `path`. `on_commit` is called after each transaction."""
 
-    def __init__(self, env: Any, path: str, committed: Callable[[], None], *, readonly: bool) -> None:
-        self._env, self._committed, self._turns = env, committed, Turns(None if readonly else path)
+    def __init__(self, env: Any, path: str, on_commit: Callable[[], None], *, readonly: bool) -> None:
+        self._env, self._on_commit, self._turns = env, on_commit, Turns(None if readonly else path)
 
     def close(self) -> None:
         self._turns.close()
@@ -39,14 +39,14 @@ class Writer:
         try:
             self._turns.announce()
             try:
-                begun = self._env.begin(write=True)
+                transaction = self._env.begin(write=True)
             finally:
                 self._turns.withdraw()
-            with begun as txn:
+            with transaction as txn:
                 yield txn
         except lmdb.Error as error:
-            raise no_room(error) from None
-        self._committed()
+            raise translate_error(error) from None
+        self._on_commit()
 
     def batches(self, items: Sequence[T], size: int) -> Iterator[Sequence[T]]:
         """Yield `items` in batches of `size`, one per transaction. Waiting writers get their turn before each batch."""

@@ -77,7 +77,7 @@ CLASSES = (
 
 #: The counters' indexes, in the order of `enum counter` in native/core.h.
 COUNTERS = [
-    counters.PLACE[name]
+    counters.INDEX[name]
     for name in (
         "traps", "core_calls", "core_assisted", "python_events", "unix", "tcp", "remote", "accepted", "arrived",
         "core_arrivals",

@@ -6,7 +6,7 @@ import socket
 from collections.abc import Mapping
 
 from appswitch.linux import sock_diag
-from appswitch.table.ends import OF_HOST, TCP, UNIX, Ends
+from appswitch.table.ends import HOST_NETWORK_KINDS, TCP, UNIX, Ends
 from appswitch.table.store import Table
 from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
@@ -51,6 +51,6 @@ class LiveEnds:
                     live |= cookies
         if unsure:
             live |= ends.newest(unsure)
-        if kinds.intersection(OF_HOST):
+        if kinds.intersection(HOST_NETWORK_KINDS):
             live |= sock_diag.tcp_cookies(self._diag) | engine_network.tcp_cookies()
         return live

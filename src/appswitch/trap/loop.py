@@ -29,7 +29,7 @@ from appswitch.model.containers.container import NOBODY
 from appswitch.model.node import LocalNode
 from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
-from appswitch.table.ends import RESERVED, TCP
+from appswitch.table.ends import INITIAL_SIZE, TCP
 from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
 from appswitch.trap.calls import HANDLERS, reconnect
 from appswitch.trap.engine_network import EngineNetwork
@@ -339,7 +339,7 @@ def reserve_files(settings: WorkerSettings) -> None:
     core.unavailable_reason()  # load it now, so that all workers share one version whatever is installed later
     Counters(settings.counters)
     reserve(settings.pending, waiting_calls.RESERVED)
-    reserve(settings.ends, RESERVED)
+    reserve(settings.ends, INITIAL_SIZE)
 
 
 def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:

@@ -169,15 +169,15 @@ def test_records_are_found_until_they_go_also_those_that_a_released_version_stor
         index = table.records.on_change.pop(sandboxes.KIND)
         table.records.apply("far", {name: packed(far.value())})
         table.records.on_change[sandboxes.KIND] = index
-        assert table.sandboxes.called("db") == []
+        assert table.sandboxes.with_alias("db") == []
         table.sandboxes.reindex()
         assert (
-            table.sandboxes.called("db")
+            table.sandboxes.with_alias("db")
             == [table.sandboxes.at(pack(FRONT.address), None)]
             == [far._replace(host="far")]
         )
         table.records.apply("far", {name: None})
-        assert table.sandboxes.called("db") == table.sandboxes.under(far.vip) == []
+        assert table.sandboxes.with_alias("db") == table.sandboxes.under(far.vip) == []
 
 
 def test_on_the_hosts_network_a_key_is_refused_and_not_dropped() -> None:

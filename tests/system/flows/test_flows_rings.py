@@ -133,8 +133,8 @@ def test_wrong_requests_get_a_sentence(ask, wrong):
 
 
 def test_denials_that_repeat_are_counted_and_push_nothing_out(table):
-    for client in ["loud", "quiet", *["loud"] * denials.KEPT]:
+    for client in ["loud", "quiet", *["loud"] * denials.MAX_DENIALS]:
         table.add_denial(client=client, program=1, tags=(), service="db", destination="::1", port=80, rule="no")
     quiet, loud = table.denials()
-    assert (quiet["count"], loud["count"]) == (1, denials.KEPT + 1)
+    assert (quiet["count"], loud["count"]) == (1, denials.MAX_DENIALS + 1)
     assert loud["first"] <= quiet["time"] <= loud["time"]

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.table.ends import RESERVED
+from appswitch.table.ends import INITIAL_SIZE
 from support import modes
 from support.switch import Switch
 
@@ -31,4 +31,4 @@ def test_calls_on_a_listener_read_no_file_of_ends(new_switch: Callable[..., Swit
     assert len(workers) == 2
     before = bytes_read(workers)
     switch.check([python, "-c", SERVER], name="web", status=0)
-    assert (bytes_read(workers) - before) // RESERVED < 10  # a worker that is still starting reads a little
+    assert (bytes_read(workers) - before) // INITIAL_SIZE < 10  # a worker that is still starting reads a little

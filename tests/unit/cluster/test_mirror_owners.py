@@ -34,7 +34,7 @@ def usable(host):
         "hostname": table.vip_of("www"),
         "publication": list(gateways.publications(table.records, "b")),
         "gateway": gateways.gateways(table.records, "b"),
-        "sandbox": table.sandboxes.called("short"),
+        "sandbox": table.sandboxes.with_alias("short"),
     }
     return {what for what, value in found.items() if value}
 

@@ -25,7 +25,7 @@ from appswitch.model.publication import ALL, GatewayPort, Publication
 from appswitch.model.service import TCP, UDP
 from appswitch.switch.program_request import check_request
 from appswitch.table import gateways
-from appswitch.table.records import Record
+from appswitch.table.records import HostRecord
 from appswitch.table.store import Table
 
 EDGE = Gateway("edge", True, [(0, "*"), (7, "own-*")])
@@ -118,9 +118,9 @@ def test_another_hosts_damaged_record_does_not_hide_the_good_ones(at, damage):
         (gateways.publications, ["shop", bytes(16), 0, [ALL], [[443, 80, TCP, 1]]]),
     ):
         told = [
-            Record("x", "1", damage),
-            Record("y", "1", [*good[:at], damage, *good[at + 1 :]]),
-            Record("", "1", good),
+            HostRecord("x", "1", damage),
+            HostRecord("y", "1", [*good[:at], damage, *good[at + 1 :]]),
+            HostRecord("", "1", good),
         ]
         assert list(read(SimpleNamespace(of_kind=lambda _, told=told: told), "own"))[-1].host == "own"
 

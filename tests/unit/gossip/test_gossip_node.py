@@ -11,7 +11,7 @@ from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.refused import COUNTERS, GossipRefused
 from appswitch.gossip.settings import LOCAL, GossipLimits
 from appswitch.switch.router import joining
-from appswitch.table.counters import MEANING
+from appswitch.table.counters import DESCRIPTIONS
 
 from .nodes import KEY, alive, settings, started, until
 
@@ -291,4 +291,4 @@ def test_a_port_that_is_taken_is_an_error_and_leaves_nothing_open() -> None:
 
 
 def test_every_counter_of_the_gossip_is_one_of_the_switch() -> None:
-    assert COUNTERS.keys() <= MEANING.keys()
+    assert COUNTERS.keys() <= DESCRIPTIONS.keys()

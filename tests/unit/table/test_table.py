@@ -16,8 +16,8 @@ from appswitch.model.service import PeerEndpoint, Service
 from appswitch.table import codec, counters, poke
 from appswitch.table.changes import SERVICES as SERVICE_CHANGES
 from appswitch.table.changes import Watcher
-from appswitch.table.denials import KEPT as DENIALS_KEPT
-from appswitch.table.store import AT_ONCE, Table
+from appswitch.table.denials import MAX_DENIALS as DENIALS_KEPT
+from appswitch.table.store import BATCH_SIZE, Table
 
 ADDRESS = st.binary(min_size=16, max_size=16)
 TEXT = st.text(max_size=20)
@@ -152,12 +152,12 @@ def test_counters_are_kept_over_a_restart(tmp_path):
     counters.Counters(path).add("traps", 3)
     counters.Counters(path).add("traps")
     assert counters.read(path)["traps"] == 4
-    assert set(counters.read(path)) == set(counters.MEANING)
+    assert set(counters.read(path)) == set(counters.DESCRIPTIONS)
 
 
 def test_counters_of_a_process_that_is_just_starting_are_zero(tmp_path):
     (tmp_path / "counters").touch()
-    assert counters.read(str(tmp_path / "counters")) == dict.fromkeys(counters.MEANING, 0)
+    assert counters.read(str(tmp_path / "counters")) == dict.fromkeys(counters.DESCRIPTIONS, 0)
 
 
 def of(host, instance, **changes):
@@ -213,7 +213,7 @@ def test_only_the_rows_of_the_named_host_change(table):
 def test_thousands_of_rows_of_another_host_never_keep_a_writer_waiting_for_long(table):
     """Each transaction is of a bounded size: the version moves once for every few rows."""
     before = table.version()
-    table.replace_host_rows("b", [of("b", n) for n in range(5 * AT_ONCE)])
+    table.replace_host_rows("b", [of("b", n) for n in range(5 * BATCH_SIZE)])
     assert table.version() == before + 5
 
 
@@ -250,7 +250,7 @@ def test_this_hosts_rows_and_claims_are_found_among_many_of_others(table):
 def test_writers_poke_the_router_and_do_without_it(table, tmp_path):
     table.put_service(row(instance=1))  # no router
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as router:
-        router.bind(str(tmp_path / poke.NAME))
+        router.bind(str(tmp_path / poke.SOCKET_NAME))
         router.setblocking(False)
         table.put_service(row(instance=2))
         key = codec.service_key(row(instance=2))

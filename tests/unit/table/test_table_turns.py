@@ -11,8 +11,8 @@ import pytest
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table import turns
-from appswitch.table.claims import AT_ONCE as CLAIMS_AT_ONCE
-from appswitch.table.store import AT_ONCE, Table
+from appswitch.table.claims import BATCH_SIZE as CLAIMS_AT_ONCE
+from appswitch.table.store import BATCH_SIZE, Table
 
 LARGE = 20
 #: Announces itself, says so, and asks for the lock only when it is told to: a writer that is slow to wake up. Prints
@@ -85,7 +85,7 @@ def service(number):
 
 def change(table, transactions=LARGE):
     """A large one."""
-    table.replace_host_rows("b", [service(number) for number in range(transactions * AT_ONCE)])
+    table.replace_host_rows("b", [service(number) for number in range(transactions * BATCH_SIZE)])
 
 
 def patient(monkeypatch, meanwhile):
@@ -118,11 +118,11 @@ def serve(process):
         (lambda table: table.replace_host_rows("c", []), 3),
         (lambda table: table.apply_host_claims("b", claimed("b", 3 * CLAIMS_AT_ONCE)), 3),
         (lambda table: table.set_own_name("me"), 4),
-        (lambda table: table.set_members({f"m{n}": {} for n in range(3 * AT_ONCE)}), 3),
+        (lambda table: table.set_members({f"m{n}": {} for n in range(3 * BATCH_SIZE)}), 3),
     ],
 )
 def test_a_large_change_waits_for_who_waits(table, tmp_path, monkeypatch, change, transactions):
-    table.replace_host_rows("c", [dataclasses.replace(service(n), host="c") for n in range(3 * AT_ONCE)])
+    table.replace_host_rows("c", [dataclasses.replace(service(n), host="c") for n in range(3 * BATCH_SIZE)])
     for number in range(2 * CLAIMS_AT_ONCE):
         vip = number.to_bytes(16, "big")
         table.set_claims(vip, [Claim(f"n{number}", vip, 1)])
@@ -198,5 +198,5 @@ def test_who_never_comes_for_the_lock_holds_nobody_up_for_long(table, tmp_path, 
         table.put_program(1, {})
         assert waited == []
         change(table, 3)
-        assert 3 * turns.PATIENCE <= sum(waited) < 3 * (turns.PATIENCE + 2 * turns.PAUSE)
-    assert len(table.host_keys("b")) == 3 * AT_ONCE
+        assert 3 * turns.MAX_WAIT <= sum(waited) < 3 * (turns.MAX_WAIT + 2 * turns.PAUSE)
+    assert len(table.host_keys("b")) == 3 * BATCH_SIZE

@@ -1,6 +1,6 @@
 """The main loop of an application's runner process: serves its socket, and decides when to exit.
 
-The application stops when the last command that *holds* it lets go. Requests are messages of `control.wire`:
+The application stops when no command *holds* it any more. Requests are messages of `control.wire`:
     up       {plan, start, restart, env, distributed, follow}; applies the plan and holds the application
     hold     holds the application without changing it
     keep     keeps the application up even when no command holds it

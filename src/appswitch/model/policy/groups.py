@@ -68,14 +68,14 @@ def check(client: Tags, service: Tags) -> Verdict:
     if client_groups == service_groups or client_groups & service_groups:
         return ALLOWED
     if not client_groups:
-        return Verdict(False, f"service has group {_format_groups(service_groups)}, client has none")
+        return Verdict(False, f"service has group {_join(service_groups)}, client has none")
     if not service_groups:
-        return Verdict(False, f"client has group {_format_groups(client_groups)}, service has none")
+        return Verdict(False, f"client has group {_join(client_groups)}, service has none")
     return Verdict(
         False,
-        f"client group {_format_groups(client_groups)} and service group {_format_groups(service_groups)} share no value",
+        f"client group {_join(client_groups)} and service group {_join(service_groups)} share no value",
     )
 
 
-def _format_groups(values: frozenset[str]) -> str:
+def _join(values: frozenset[str]) -> str:
     return ",".join(sorted(values))

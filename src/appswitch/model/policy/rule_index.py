@@ -85,9 +85,7 @@ def compile_rules(rules: Sequence[Rule]) -> bytes:
         for column, prefixes in zip(columns, conditions, strict=True):
             column.append(prefixes)
     denying = _bitset(number for number, rule in enumerate(rules) if rule.action == DENY)
-    return bytes(
-        msgpack.packb([[msgpack.packb(rule) for rule in rules], denying, [_build_column(each) for each in columns]])
-    )
+    return bytes(msgpack.packb([[msgpack.packb(rule) for rule in rules], denying, list(map(_build_column, columns))]))
 
 
 def _build_column(conditions: list[list[str]]) -> _Column:

@@ -13,7 +13,7 @@ from appswitch.control.requests import GetFlowTotals, GetStatus, ListMembers, Li
 from appswitch.model import app_tags
 from appswitch.model.policy.versions import number_of
 from appswitch.switch.api.routes import Ask
-from appswitch.table.counters import MEANING
+from appswitch.table.counters import DESCRIPTIONS
 from appswitch.table.flows import OTHER
 
 PATH = "/metrics"
@@ -170,7 +170,7 @@ def _histogram(row: Row) -> Iterator[Sample]:
 
 
 def _counter_metrics(counts: Mapping[str, int]) -> Iterator[Family]:
-    ungrouped = dict(MEANING)
+    ungrouped = dict(DESCRIPTIONS)
     for name, meaning, label, sources in _COUNTER_GROUPS:
         yield Family(name, "counter", meaning, [Sample({label: value}, counts[key]) for value, key in sources.items()])
         for key in sources.values():

@@ -27,7 +27,7 @@ from appswitch.switch.policy.cut_verdict import outcomes
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes
-from appswitch.table.ends import EGRESS, OF_HOST, End, read_ends
+from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, End, read_ends
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 from appswitch.trap import queue_export
@@ -197,7 +197,7 @@ class _Sweep:
 
     def _connection_key(self, end: End) -> ConnectionKey | int:
         """Return a key that identifies the connection, so that its two ends are counted once."""
-        return end.cookie if end.kind in OF_HOST else self._peers.key(end)
+        return end.cookie if end.kind in HOST_NETWORK_KINDS else self._peers.key(end)
 
     def _warn(self, end: End, reason: str) -> None:
         self._warnings[self._connection_key(end)] = f"{self._describe(end)}: {reason}"

@@ -28,7 +28,7 @@ from appswitch.switch.policy.cut_verdict import PeerCandidate
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import gateways
-from appswitch.table.ends import EGRESS, INGRESS, OF_HOST, REMOTE, End
+from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, End
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
 
@@ -95,7 +95,7 @@ class PeerResolver:
         is_virtual = self._table.names_of(end.peer[0]) is not None
         is_external = own_sandbox is None and end.kind in (INGRESS, EGRESS)
         if not (is_virtual or is_external) and (peer_sandbox := sandboxes.at(end.peer[0], own_sandbox)) is not None:
-            owners = () if end.kind in OF_HOST else self._local_owners(end, peer_sandbox.vip)
+            owners = () if end.kind in HOST_NETWORK_KINDS else self._local_owners(end, peer_sandbox.vip)
             parties = [self._access.party(self._entries[number].identity) for number in owners]
             return [PeerCandidate(party, routed=True) for party in parties or [peer_sandbox.party(self._access)]]
         routed = own_sandbox is not None and end.server and own_sandbox.attachment(end.local[0]) is not None

@@ -14,7 +14,7 @@ from appswitch.linux import other_namespace, sock_diag
 from appswitch.model import app_tags
 from appswitch.model.address import show
 from appswitch.switch.queries.view import Row, View, for_each_diag_socket
-from appswitch.table.ends import EGRESS, INGRESS, KINDS, OF_HOST, UNIX, End, read_ends
+from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
 
 
 def connections(view: View) -> list[Row]:
@@ -62,7 +62,7 @@ def _live_cookies(view: View, kind: int) -> set[int]:
         if entry.container and kind in (INGRESS, EGRESS):
             with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
                 cookies |= sock_diag.tcp_cookies(netlink)
-    if kind == UNIX or kind in OF_HOST:
+    if kind == UNIX or kind in HOST_NETWORK_KINDS:
         with sock_diag.open_socket() as netlink:
             return sock_diag.unix_cookies(netlink) if kind == UNIX else cookies | sock_diag.tcp_cookies(netlink)
     for_each_diag_socket(view, view.entries, lambda netlink: cookies.update(sock_diag.tcp_cookies(netlink)))

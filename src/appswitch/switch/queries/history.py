@@ -45,7 +45,7 @@ _DEFAULTS = {"dns_name": None}
 def flows(view: View, table: Table, query: ListFlows) -> Row:
     """Return the flows that match the query, with a cursor and warnings."""
     client, service, verdicts = query.client, query.service, query.verdicts or VERDICTS
-    layouts = tuple({flow_files.OF_ALLOWED if verdict == ALLOWED else flow_files.OF_OTHERS for verdict in verdicts})
+    layouts = tuple({flow_files.ALLOWED_RING if verdict == ALLOWED else flow_files.OTHERS_RING for verdict in verdicts})
     looked_up = dns_names.read(view.run_dir.table)
 
     def select(fields: Sequence[Any]) -> Row | None:

@@ -90,7 +90,7 @@ def status(view: View, table: Table) -> Row:
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
     """Add up the counters of several processes."""
-    total = dict.fromkeys(counters.MEANING, 0)
+    total = dict.fromkeys(counters.DESCRIPTIONS, 0)
     for count in counts:
         for name, value in count.items():
             total[name] = total.get(name, 0) + value

@@ -96,7 +96,7 @@ class Replication:
         """What was changed is told at once; in a moment everything is compared, for a poke may have been lost."""
         found: list[bytes] = []
         try:
-            while len(found) < poke.KEYS:
+            while len(found) < poke.MAX_KEYS:
                 found += poke.read(pokes.recv(_DATAGRAM))
         except BlockingIOError:
             pass

@@ -122,7 +122,7 @@ class Router:
             return
         if not self._stopping.is_set():
             self._report_address()
-            self._start_tasks(f"{run_dir}/{poke.NAME}")
+            self._start_tasks(f"{run_dir}/{poke.SOCKET_NAME}")
             self.on_trust_changed([])
             await self._gate.wait()
             self._write_members()

@@ -50,7 +50,7 @@ from appswitch.linux.sockopt import (
 )
 from appswitch.linux.view import release
 from appswitch.peer import handoff
-from appswitch.table.ends import INGRESS, OF_HOST, REMOTE, UNIX, Options
+from appswitch.table.ends import HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap import listener_options, receive_windows
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
@@ -284,7 +284,7 @@ def _emulated_socket(
         cookie = cookie_of(sock)
         end = worker.end_of(cookie, sock) if setting else end_or_placeholder(worker, program, sock)
         if end is not None:
-            if end.kind in OF_HOST and (is_netfilter(level, name) or (level, name) in _BINDING):
+            if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # these would act on the host
             if setting and cookie in worker.background:
                 program.touch(cookie, level, name)

@@ -166,7 +166,8 @@ def _syntax_error(text: str, error: str) -> Invalid:
     non_ascii = [char for char in rest[:1] or lines[line - 1] if char != "\t" and not " " <= char <= "~"]
     hint = 'write as in to = { name = "db", port = 5432 }, on one line'
     if non_ascii:
-        hint = f"replace the {unicodedata.name(non_ascii[-1], 'control character')} (U+{ord(non_ascii[-1]):04X}) by plain ASCII"
+        char = non_ascii[-1]
+        hint = f"replace the {unicodedata.name(char, 'control character')} (U+{ord(char):04X}) by plain ASCII"
     return Invalid(line, column, f"this is not TOML ({error.partition(' (at ')[0]}): {hint}")
 
 
