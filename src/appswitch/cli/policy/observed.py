@@ -1,6 +1,6 @@
 """Collects the traffic of all hosts for `appswitch policy suggest`: recorded flows and open connections.
 
-A flow is the record of one TCP connection or UDP conversation. Both sources are reduced to `ObservedFlow` tuples of client,
+A flow is the record of one TCP connection or UDP conversation. Both sources become `ObservedFlow`s of client,
 server and port. A gap is a warning that some traffic may be missing.
 """
 
