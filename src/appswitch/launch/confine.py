@@ -104,11 +104,9 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
     except namespace_setup.SetupError as error:
         raise LaunchError(_explain(error)) from None
     except OSError as error:
-        fallback_remedy = (
-            "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
-        )
+        advice = "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
         raise LaunchError(
-            f"the program cannot be confined ({error.strerror or error}): {namespace_setup.remedy(error, fallback_remedy)}"
+            f"the program cannot be confined ({error.strerror or error}): {namespace_setup.remedy(error, advice)}"
         ) from None
     try:
         if ptrace_filter is not None:

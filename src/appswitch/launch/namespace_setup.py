@@ -65,7 +65,7 @@ class NamespacePlan(NamedTuple):
     engine: Sequence[engine_addresses.AddressWithPrefix] | None = None
     """The addresses that a container got from its engine. None if the program is not a container."""
     owns_port_53: bool = False
-    """Whether the program serves DNS itself. On its loopback, the switch then answers only at Docker's address."""
+    """Whether port 53 on loopback is left to the program. The switch then answers only at Docker's address."""
     as_engine: bool = False
     """Show the network as the engine does: the device is ENGINE_DEVICE, and lists only the engine's addresses."""
     gateway: str = ""

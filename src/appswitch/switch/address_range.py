@@ -48,7 +48,8 @@ def mismatch_warning(network: ipaddress.IPv4Network, label: str) -> str:
     if network == of_cluster(label):
         return ""
     return (
-        f"Names here get addresses in {network}, and the cluster was created with {of_cluster(label)}: programs find each "
+        f"Names here get addresses in {network}, and the cluster was created with {of_cluster(label)}: "
+        "programs find each "
         "other, but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch "
         "up` with --reset range, makes them the same."
     )
@@ -68,8 +69,8 @@ def startup_note(
         if cluster:
             change += ", and those of all other hosts of the cluster"
         return (
-            f"Names have addresses in {network}, where this host has {_format_route(conflict)}: programs reach that, unless a "
-            f"name has the same address. To change it, {change}."
+            f"Names have addresses in {network}, where this host has {_format_route(conflict)}: "
+            f"programs reach that, unless a name has the same address. To change it, {change}."
         )
     if explicit or network == _CANDIDATES[0] or (conflict := overlap(_CANDIDATES[0], host_networks)) is None:
         return ""

@@ -32,8 +32,8 @@ from appswitch.container import (
     spec,
     state,
 )
-from appswitch.container import options as wishes
 from appswitch.container.facts import Facts
+from appswitch.container.options import ContainerOptions, decide, flags_to_labels
 from appswitch.container.spec import Document
 from appswitch.control import client, wire
 from appswitch.control.errors import SwitchError
@@ -65,7 +65,7 @@ class BundleNotes(NamedTuple):
     `hosts` and `resolv_conf` are the paths of the container's own files, or "" where it keeps the engine's.
     """
 
-    wishes: wishes.ContainerOptions
+    options: ContainerOptions
     first_fd: int
     hosts: str
     resolv_conf: str = ""
@@ -80,7 +80,7 @@ class BundleNotes(NamedTuple):
         """Parse the saved form. Released versions wrote only the first three fields."""
         container_options, first_fd, hosts, *rest = document
         more = (rest[0], native.Mode(*rest[1]), Facts(**rest[2])) if rest else ()
-        return cls(wishes.ContainerOptions(*container_options), first_fd, hosts, *more)
+        return cls(ContainerOptions(*container_options), first_fd, hosts, *more)
 
 
 def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
@@ -95,7 +95,7 @@ def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str)
         call = _RuntimeCall(runtime, run_dir, containers, egress)
         call.answer()
     except (Refusal, SwitchError, SetupError) as error:
-        problem = wishes.flags_to_labels(str(error))
+        problem = flags_to_labels(str(error))
     except OSError as error:
         problem = f"the switch cannot prepare the container ({error}): fix that, or try again"
     except Exception:
@@ -141,7 +141,7 @@ class _RuntimeCall:
         elif self._line.command == "exec":
             self._exec(config)
         elif self._line.command == "kill":
-            self._kill(notes.wishes)
+            self._kill(notes.options)
         else:
             self._start(config, notes, pid)
 
@@ -160,7 +160,7 @@ class _RuntimeCall:
             _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
-        container_options = wishes.decide(facts, scoped=install.has_scoped_names(self._init.parent))
+        container_options = decide(facts, scoped=install.has_scoped_names(self._init.parent))
         config = self._join_engines_namespace(config)
         notes, fds = (
             BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts),
@@ -187,7 +187,7 @@ class _RuntimeCall:
                         return spec.with_network(config, network.namespace_path(entry.fds["engine"][0]))
         return config
 
-    def _mode(self, container_options: wishes.ContainerOptions, facts: Facts, config: Document) -> native.Mode:
+    def _mode(self, container_options: ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
         firewalled = bool(path) and not on_host and firewall.exists(path or "", by_rules=facts.owner.startswith(POD))
@@ -222,7 +222,7 @@ class _RuntimeCall:
         attachments = engine_networks.describe(notes.facts, pid, network.attachments(engine))
         address = files.engine_address(hosts, hostname) or next((attachment.address for attachment in attachments), "")
         described = Container(
-            self._line.container, notes.wishes.owner, address, None, files.resolvers(resolv_conf)
+            self._line.container, notes.options.owner, address, None, files.resolvers(resolv_conf)
         )._replace(
             sandbox=network.sandbox_of(engine),
             attachments=[
@@ -231,7 +231,7 @@ class _RuntimeCall:
             pod_uid=notes.facts.pod_uid,
         )
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
-        request, container = placement.place(notes.wishes, described, running)
+        request, container = placement.place(notes.options, described, running)
         if not leads_outside:
             request["options"].setdefault("egress", "deny")
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
@@ -258,7 +258,7 @@ class _RuntimeCall:
     def _programs(self) -> list[ProgramEntry]:
         return [entry for entry in self._containers if entry.container and entry.container.id == self._line.container]
 
-    def _kill(self, container_options: wishes.ContainerOptions) -> None:
+    def _kill(self, container_options: ContainerOptions) -> None:
         """Drain the container if the signal stops it. The runtime sends the signal after the second reply."""
         wire.send(self._runtime, {"ok": True})
         # Clients that find it through its engine expect it to serve until it closes its listeners.
@@ -355,10 +355,10 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
 def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[BundleNotes, list[Document]]:
     """Create the files that replace the engine's. Returns the notes with their paths, and their mounts."""
     mounts = []
-    if not notes.wishes.engine_first:
+    if not notes.options.engine_first:
         notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
         mounts.append(_own_file(config, host_files.RESOLV_CONF, notes.resolv_conf, writable=False))
-    if not notes.wishes.engine_first or notes.wishes.request["ip"]:
+    if not notes.options.engine_first or notes.options.request["ip"]:
         notes = notes._replace(hosts=f"{folder}/appswitch.hosts")
         mounts.append(_own_file(config, host_files.HOSTS, notes.hosts, writable=bool(notes.facts.folder)))
     return notes, mounts

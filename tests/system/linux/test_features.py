@@ -48,7 +48,7 @@ def test_what_is_left_out_is_missing(name: str) -> None:
         (seccomp, "_ADDFD_SEND", features.ADDFD_SEND),
         (seccomp, "_SYNC_WAKE_UP", features.SYNC_WAKE_UP),
         (pidfd, "_THREAD", features.PIDFD_THREAD),
-        (landlock, "NETWORK", features.LANDLOCK),
+        (landlock, "NETWORK_ABI", features.LANDLOCK),
     ],
 )
 def test_a_flag_that_the_kernel_does_not_know_is_noticed(

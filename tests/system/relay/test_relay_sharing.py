@@ -114,7 +114,7 @@ def kernel(monkeypatch: pytest.MonkeyPatch) -> Kernel:
 
 def ports(shared: Loopback, one: RelayProgram) -> set[int]:
     """What leaves its namespace, but for what clients are shown with."""
-    return {rule.first for rule in cast(Any, shared)._rules[one].now} - {ALIAS_PORTS.start}
+    return {rule.first for rule in cast(Any, shared)._rules[one].current} - {ALIAS_PORTS.start}
 
 
 def test_rules_that_could_not_be_set_are_tried_again(
@@ -279,9 +279,9 @@ class Diag:
         self._found = list(found)
         self.socket = SimpleNamespace(fileno=lambda: 9)
 
-    def hear(self) -> None: ...
+    def read_notifications(self) -> None: ...
 
-    def watch_ends(self) -> None: ...
+    def watch_destruction(self) -> None: ...
 
     def bound(self) -> list[UdpSocket]:
         return self._found

@@ -26,8 +26,8 @@ os.fork = fork
 """
 _SEEN_IN_TWO_READS = """
 from appswitch.linux import procfs
-looks = [procfs.Standstill(0, (0,) * 6, switches) for switches in (1, 2)]
-procfs.standstill = lambda pid, real=procfs.standstill: looks.pop(0) if looks else real(pid)
+looks = [procfs.BlockedSyscall(0, (0,) * 6, switches) for switches in (1, 2)]
+procfs.blocked_syscall = lambda pid, real=procfs.blocked_syscall: looks.pop(0) if looks else real(pid)
 """
 
 
