@@ -282,4 +282,4 @@ def test_what_may_have_been_meant_is_said(
     assert words in said.err
     assert said.err.startswith("appswitch: ")
     assert said.err.count("\n") == 1
-    assert said.out == ""
+    assert said.exceeded == ""

@@ -13,7 +13,7 @@ from appswitch.control import client, paths, wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.switch import unserved_programs
-from appswitch.switch.supervisor.control import CLIENTS_OF_USER
+from appswitch.switch.supervisor.control import MAX_CLIENTS_PER_USER
 from support.modes import MYSELF, ORDINARY
 from support.switch import Switch
 from system.switch.lifecycle import connect, only
@@ -108,7 +108,7 @@ def test_another_users_list_of_programs_is_not_believed(run_dir: RunDir) -> None
 @only("root")
 def test_root_has_more_places_at_the_control_socket_than_a_user(switch: Switch) -> None:
     with contextlib.ExitStack() as stack:
-        *_, last = (stack.enter_context(connect(switch)) for _ in range(CLIENTS_OF_USER + 1))
+        *_, last = (stack.enter_context(connect(switch)) for _ in range(MAX_CLIENTS_PER_USER + 1))
         wire.send(last, {"op": "status"})
         assert wire.receive(last)["ok"]
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 from appswitch.channel import codec, messages
 from appswitch.peer.handoff import Peers
-from appswitch.switch.supervisor.child import PidRing, receive, receive_last
+from appswitch.switch.supervisor.child import PidRing, receive, receive_remaining
 
 #: Above every process id that Linux gives (2^22, proc(5)): none is this process's own, which counts as entered.
 FIRST = 2**22 + 1
@@ -49,7 +49,7 @@ def test_what_a_child_said_is_heard_though_it_died_with_messages_unread() -> Non
             codec.send(its, messages.Keep("key", [file.fileno()], number))
         ours.send(b"unread")
         its.close()
-        heard = list(receive_last(ours, "worker-0"))
+        heard = list(receive_remaining(ours, "worker-0"))
         assert [message.number for message in heard] == [0, 1, 2]
         for message in heard:
             os.close(*message.fds)
@@ -64,7 +64,7 @@ def test_a_child_may_die_while_it_is_heard() -> None:
         words = receive(ours, "worker-0")
         assert next(words).number == 0
         its.close()
-        assert [message.number for message in receive_last(ours, "worker-0")] in ([0, 1], [1])
+        assert [message.number for message in receive_remaining(ours, "worker-0")] in ([0, 1], [1])
         words.close()
 
 

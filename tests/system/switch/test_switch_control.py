@@ -14,7 +14,7 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor import control
-from appswitch.switch.supervisor.control import PATIENCE, Client, Control
+from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlConnection, ControlServer
 
 
 class Desk:
@@ -23,14 +23,14 @@ class Desk:
     def __init__(self, path: str) -> None:
         self.path = path
         self.loop = SupervisorLoop()
-        self.late: list[Client] = []
-        self.gone: list[Client] = []
+        self.late: list[ControlConnection] = []
+        self.gone: list[ControlConnection] = []
         self.asked: list[wire.Message] = []
         listener = control.listen(path, 0o600, None)
-        self.control = Control(self.loop, self._handle, self.late.append, self.gone.append)
+        self.control = ControlServer(self.loop, self._handle, self.late.append, self.gone.append)
         self.control.open(listener)
 
-    def _handle(self, client: Client, message: wire.Message) -> None:
+    def _handle(self, client: ControlConnection, message: wire.Message) -> None:
         self.asked.append(message)
         if "error" in message:
             raise SwitchError(message["error"])
@@ -54,7 +54,7 @@ def desk(tmp_path: Path) -> Iterator[Desk]:
 def test_nothing_is_due_while_nobody_is_there(desk: Desk) -> None:
     assert desk.loop.next_timeout() is None
     with desk.client() as sock:
-        assert 0 < desk.loop.next_timeout() <= PATIENCE
+        assert 0 < desk.loop.next_timeout() <= CLIENT_TIMEOUT
         sock.close()
         desk.loop.turn(0)
     assert desk.loop.next_timeout() is None
@@ -78,8 +78,8 @@ def test_a_client_that_says_nothing_is_dropped_in_time(desk: Desk) -> None:
 def test_a_new_wait_begins_at_the_end_of_the_line(desk: Desk) -> None:
     with desk.client(), desk.client():
         first, second = desk.control._clients
-        desk.control.renew(first)
-        desk.loop.run_timers(time.monotonic() + PATIENCE)
+        desk.control.reset_timeout(first)
+        desk.loop.run_timers(time.monotonic() + CLIENT_TIMEOUT)
         assert desk.late == [second, first]
 
 

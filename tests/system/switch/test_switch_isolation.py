@@ -4,19 +4,26 @@ from typing import Any
 
 import pytest
 
-from appswitch.switch.supervisor.isolation import IN_ALL, OF_USER, STRIKES, WITHIN, Isolation, Strikes
+from appswitch.switch.supervisor.isolation import (
+    MAX_FENCED,
+    MAX_FENCED_PER_USER,
+    MAX_STRIKES,
+    STRIKE_WINDOW,
+    Isolation,
+    Strikes,
+)
 
 
 def test_strikes_count_for_a_while() -> None:
     strikes = Strikes()
-    for moment in range(STRIKES):
-        assert not strikes.out(1000, moment)
+    for moment in range(MAX_STRIKES):
+        assert not strikes.exceeded(1000, moment)
         strikes.add(1000, float(moment))
-    assert strikes.out(1000, float(STRIKES))
-    assert not strikes.out(1001, float(STRIKES))
-    assert not strikes.out(1000, WITHIN)
-    strikes.add(1000, WITHIN)  # the first is too old to count, the others are not
-    assert strikes.out(1000, WITHIN)
+    assert strikes.exceeded(1000, float(MAX_STRIKES))
+    assert not strikes.exceeded(1001, float(MAX_STRIKES))
+    assert not strikes.exceeded(1000, STRIKE_WINDOW)
+    strikes.add(1000, STRIKE_WINDOW)  # the first is too old to count, the others are not
+    assert strikes.exceeded(1000, STRIKE_WINDOW)
 
 
 class Entry:
@@ -52,7 +59,7 @@ class Switch:
         """A program of the user holds a worker up; where it is served now."""
         number = len(self.entries) + 1
         self.entries[number] = Entry(uid)
-        where = self.isolation.held_up(self.workers[0], number, "test")
+        where = self.isolation.on_stall(self.workers[0], number, "test")
         assert where is not None
         self.entries[number].worker = where
         self.start(self.workers[where])
@@ -61,25 +68,27 @@ class Switch:
 
 def test_each_gets_a_worker_of_its_own_up_to_a_bound() -> None:
     switch = Switch()
-    assert [switch.strike(1000) for _ in range(OF_USER)] == [2 + n for n in range(OF_USER)]
+    assert [switch.strike(1000) for _ in range(MAX_FENCED_PER_USER)] == [2 + n for n in range(MAX_FENCED_PER_USER)]
     # What is more shares them, evenly.
-    assert sorted(switch.strike(1000) for _ in range(OF_USER)) == [2 + n for n in range(OF_USER)]
+    assert sorted(switch.strike(1000) for _ in range(MAX_FENCED_PER_USER)) == [
+        2 + n for n in range(MAX_FENCED_PER_USER)
+    ]
     # Others' have their own, until there are as many as there may be at all.
     places = [switch.strike(uid) for uid in range(1001, 1100)]
-    assert len(switch.workers) == 2 + IN_ALL
-    assert places[: IN_ALL - OF_USER] == [2 + n for n in range(OF_USER, IN_ALL)]
+    assert len(switch.workers) == 2 + MAX_FENCED
+    assert places[: MAX_FENCED - MAX_FENCED_PER_USER] == [2 + n for n in range(MAX_FENCED_PER_USER, MAX_FENCED)]
 
 
 def test_a_worker_goes_with_its_last_program_and_its_place_is_used_again() -> None:
     switch = Switch()
     place = switch.strike(1000)
     child = switch.workers[place]
-    assert switch.isolation.wanted(child)
+    assert switch.isolation.is_needed(child)
     entry = switch.entries.pop(1)
-    switch.isolation.left(entry)
+    switch.isolation.on_program_exit(entry)
     assert not child.alive
-    assert not switch.isolation.wanted(child)
-    assert switch.isolation.wanted(switch.workers[0])
+    assert not switch.isolation.is_needed(child)
+    assert switch.isolation.is_needed(switch.workers[0])
     assert switch.strike(1001) == place
 
 
@@ -89,5 +98,5 @@ def test_one_that_is_gone_is_no_matter(attached: bool) -> None:
     if attached:
         switch.entries[7] = Entry(1000)
         switch.entries[7].attached = False
-    assert switch.isolation.held_up(switch.workers[0], 7, "test") is None
+    assert switch.isolation.on_stall(switch.workers[0], 7, "test") is None
     assert len(switch.workers) == 2

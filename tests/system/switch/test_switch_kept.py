@@ -89,7 +89,7 @@ def test_a_spawned_process_is_reaped_and_reported(body: Callable[[], object], co
 def test_a_forked_process_that_has_copies_still_is_waited_for() -> None:
     loop, called = SupervisorLoop(), []
     forks = Forks(loop, lambda: None)
-    forks.when_closed(lambda: called.append("at once"))
+    forks.after_children_closed(lambda: called.append("at once"))
     assert called == ["at once"]
     read, write = os.pipe()
     os.set_inheritable(write, True)
@@ -98,7 +98,7 @@ def test_a_forked_process_that_has_copies_still_is_waited_for() -> None:
         return forks.fork("test", body, [read])
 
     pid = fork(lambda: os.read(read, 1))
-    forks.when_closed(lambda: called.append("closed"))
+    forks.after_children_closed(lambda: called.append("closed"))
     assert called == ["at once"], "it is the loop that hears of it"
     while len(called) < 2:
         loop.turn(60)

@@ -7,7 +7,7 @@ from typing import Any, cast
 import pytest
 
 from appswitch.linux.timers import Timers
-from appswitch.switch.supervisor.starting import RELAY_PATIENCE, StartingPrograms
+from appswitch.switch.supervisor.starting import RELAY_TIMEOUT, StartingPrograms
 
 ONE, TWO = cast(Any, "client one"), cast(Any, "client two")
 
@@ -26,12 +26,12 @@ def test_a_program_begins_when_all_have_taken_it() -> None:
     desk.beginnings.wait(1, ONE, shared=True)
     desk.beginnings.wait(2, TWO, shared=False)
     assert [desk.beginnings.awaits_relay(number) for number in (1, 2, 3)] == [True, False, False]
-    desk.beginnings.taken(1, "worker")
+    desk.beginnings.on_attached(1, "worker")
     assert desk.begun == []
-    desk.beginnings.taken(2, "worker")
-    desk.beginnings.taken(1, "relay")
+    desk.beginnings.on_attached(2, "worker")
+    desk.beginnings.on_attached(1, "relay")
     assert desk.begun == [TWO, ONE]
-    desk.beginnings.taken(1, "relay")  # by another, that was started later
+    desk.beginnings.on_attached(1, "relay")  # by another, that was started later
     assert desk.begun == [TWO, ONE]
     assert desk.timers.next_timeout() is None
 
@@ -40,16 +40,16 @@ def test_a_relay_that_hangs_is_not_waited_for(caplog: pytest.LogCaptureFixture) 
     desk = Desk()
     desk.beginnings.wait(1, ONE, shared=True)
     desk.beginnings.wait(2, TWO, shared=True)
-    desk.beginnings.taken(1, "worker")
+    desk.beginnings.on_attached(1, "worker")
     moment, _ = desk.timers._timers[0]
-    assert 0 < moment - time.monotonic() <= RELAY_PATIENCE
+    assert 0 < moment - time.monotonic() <= RELAY_TIMEOUT
     desk.timers.run_timers(moment - 0.001)
     assert desk.begun == []
-    desk.timers.run_timers(moment + RELAY_PATIENCE)
+    desk.timers.run_timers(moment + RELAY_TIMEOUT)
     assert desk.begun == [ONE]  # the other has no worker yet
     assert desk.timers.next_timeout() is None
     assert [record.getMessage()[:24] for record in caplog.records] == ["the relay (process 99) t"] * 2
-    desk.beginnings.taken(2, "worker")
+    desk.beginnings.on_attached(2, "worker")
     assert desk.begun == [ONE, TWO]
 
 
@@ -58,6 +58,6 @@ def test_who_has_gone_is_not_waited_for() -> None:
     desk.beginnings.wait(1, ONE, shared=True)
     assert desk.beginnings.forget(1) is ONE
     assert desk.timers.next_timeout() is None
-    desk.beginnings.taken(1, "worker")
-    desk.beginnings.taken(1, "relay")
+    desk.beginnings.on_attached(1, "worker")
+    desk.beginnings.on_attached(1, "relay")
     assert desk.begun == []

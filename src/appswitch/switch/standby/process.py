@@ -32,7 +32,7 @@ from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of
-from appswitch.switch.supervisor import introductions
+from appswitch.switch.supervisor import attach_messages
 from appswitch.trap.loop import WorkerLoop
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.program import TrappedProgram
@@ -97,7 +97,7 @@ class Standby(WorkerLoop):
         [fd] = entry.fds["device"]
         self._devices[entry.number] = fd, self._events.watch(fd, partial(self._refuse_packet, entry))
         offline = replace(entry, options=replace(entry.options, wait_for=(), health=None))
-        data, fds = codec.encode(introductions.to_worker(offline, again=True))
+        data, fds = codec.encode(attach_messages.to_worker(offline, again=True))
         message = codec.decode(data, [os.dup(fd) for fd in fds])
         assert isinstance(message, messages.AttachProgram)
         self._attach(message)

@@ -1,4 +1,4 @@
-"""Leaving programs to a standby process when the switch goes down, and adopting them when it comes up."""
+"""Hands running programs to a standby process when the switch stops, and adopts them when it starts again."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of, running
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.descriptors import close_all
 from appswitch.switch.supervisor.programs import Programs
 from appswitch.table import store
@@ -37,15 +37,15 @@ log = logging.getLogger("appswitch.supervisor")
 _TIMEOUT = 30.0
 
 
-def leave_programs(context: Context) -> None:
+def leave_programs(context: SupervisorContext) -> None:
     """Start a standby process if programs still run. Call it after the workers have exited."""
-    kept, run_dir = context.keeper.kept, context.run_dir
-    if "standby" in kept or not running(kept):
+    store_items, run_dir = context.keeper.kept, context.run_dir
+    if "standby" in store_items or not running(store_items):
         return
-    context.keeper.put("standby", {})  # if this supervisor dies, the next must not start a second one
-    snapshot, places = _capture(context)
+    context.keeper.put("standby", {})  # so that the next supervisor starts no second one, should this one die
+    snapshot, directories = _capture(context)
     _close_host_ports(context)
-    for place in places:
+    for place in directories:
         try:
             pid = _start_standby(context, snapshot, place)
         except (OSError, SwitchError) as error:
@@ -55,17 +55,17 @@ def leave_programs(context: Context) -> None:
             return
 
 
-def _capture(context: Context) -> tuple[Snapshot, list[RunDir | None]]:
-    """The snapshot, and the places to try for its directory. In a temporary one (None) the programs at least idle."""
-    kept, run_dir = context.keeper.kept, context.run_dir
-    if paths.is_lock(run_dir, kept["lock"].fds[0]):
+def _capture(context: SupervisorContext) -> tuple[Snapshot, list[RunDir | None]]:
+    """Return a snapshot, and the run directories to try for the standby. None stands for a temporary directory."""
+    store_items, run_dir = context.keeper.kept, context.run_dir
+    if paths.is_lock(run_dir, store_items["lock"].fds[0]):
         with suppress(OSError, lmdb.Error), closing(Table(run_dir.table, readonly=True)) as table:
-            return Snapshot.capture(kept, run_dir, table), [run_dir, None]
-    return Snapshot.capture(kept, run_dir, None), [None]
+            return Snapshot.capture(store_items, run_dir, table), [run_dir, None]
+    return Snapshot.capture(store_items, run_dir, None), [None]
 
 
-def _close_host_ports(context: Context) -> None:
-    """The keeper's copies stay open a moment longer, and must not block the next switch."""
+def _close_host_ports(context: SupervisorContext) -> None:
+    """Close the host ports now: the keeper's copies stay open a moment longer, and would block the next switch."""
     for entry in entries_of(context.keeper.kept):
         published_ports.release(entry, ())
     for item in with_prefix(context.keeper.kept, "worker/").values():
@@ -73,8 +73,8 @@ def _close_host_ports(context: Context) -> None:
             real_port.close(os.dup(fd))
 
 
-def _start_standby(context: Context, snapshot: Snapshot, place: RunDir | None) -> int:
-    with closing(StandbyDirectory.create(place)) as directory, ExitStack() as on_failure:
+def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunDir | None) -> int:
+    with closing(StandbyDirectory.create(run_dir)) as directory, ExitStack() as on_failure:
         on_failure.callback(directory.remove)
         with directory.set_up() as listener:
             settings = replace(context.roles.worker_settings(0), run_dir=directory.run_dir.path, workers=1)
@@ -82,8 +82,8 @@ def _start_standby(context: Context, snapshot: Snapshot, place: RunDir | None) -
             trap_loop.reserve_files(settings)
             with closing(Table(settings.table)) as table:
                 snapshot.restore_listeners(context.run_dir, directory.run_dir, table)
-            if place is not None:
-                directory.take_mounted(place)
+            if run_dir is not None:
+                directory.take_mounted(run_dir)
             body = partial(process.run, snapshot, directory, listener, context.run_dir, settings)
             keep = [*descriptors(snapshot.items), directory.fd, listener.fileno()]
             pid = context.forks.fork(process.NAME, body, keep)
@@ -91,7 +91,7 @@ def _start_standby(context: Context, snapshot: Snapshot, place: RunDir | None) -
     return pid
 
 
-def adopt_programs(context: Context, programs: Programs, settings: Settings) -> None:
+def adopt_programs(context: SupervisorContext, programs: Programs, settings: Settings) -> None:
     """Take over the programs of a standby process.
 
     Call it when the policy is loaded and the start cannot fail any more, before the first client is served.
@@ -102,13 +102,13 @@ def adopt_programs(context: Context, programs: Programs, settings: Settings) -> 
         log.error("cannot adopt the programs of the previous switch: %s", error)
     else:
         if snapshot is not None:
-            _enter(context, programs, snapshot, settings)
+            _register(context, programs, snapshot, settings)
     for row in unserved_programs.running(context.run_dir):
         log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
 
 
 def _fetch(run_dir: RunDir) -> Snapshot | None:
-    """Restore the listeners and end the standby process; None if there is none. After an error it carries on."""
+    """Restore the listeners and stop the standby process, if there is one. After an error, it keeps running."""
     try:
         directory = StandbyDirectory.of(run_dir)
     except FileNotFoundError:
@@ -131,14 +131,14 @@ def _fetch(run_dir: RunDir) -> Snapshot | None:
             directory.return_mounted(run_dir)
         except OSError as error:
             log.warning("adopted programs will not see changes to /etc/hosts and /etc/resolv.conf: %s", error)
-        with suppress(OSError):  # it was killed, which ends it as well
+        with suppress(OSError):  # the standby was killed, so it exits anyway
             sock.send(process.COMMIT, socket.MSG_NOSIGNAL)
             sock.recv(1)
     return snapshot
 
 
-def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: Settings) -> None:
-    """Give the keeper the programs, then resume them as after the death of a supervisor."""
+def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot, settings: Settings) -> None:
+    """Store the programs in the keeper, then resume them as after a supervisor's crash."""
     keeper, workers = context.keeper, context.roles.workers
     entries = entries_of(snapshot.items)
     keeper.put("numbers", snapshot.items["numbers"].document)
@@ -146,7 +146,7 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: S
     programs.pool.distribute(entries)
     for entry in entries:
         entry.fenced = ""
-        # The default never loosens it: a plain `run` may have started this switch.
+        # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)
         _publish_again(entry, entries)
@@ -155,11 +155,11 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: S
         for key, fds in snapshot.for_worker(entry.number).items():
             keeper.put(f"worker/{entry.worker}/{key}", {"number": entry.number}, fds)
     programs.resume()
-    programs.enter_all()
-    programs.greet_relay()
+    programs.sync_table()
+    programs.on_relay_start()
     for worker in workers:
-        programs.greet_worker(worker)
-    programs.pool.start_wanted()
+        programs.on_worker_start(worker)
+    programs.pool.start_needed()
     with suppress(OSError):
         unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.diags.queries) for entry in entries})
     log.info("adopted %d programs of the previous switch", len(entries))
@@ -167,6 +167,6 @@ def _enter(context: Context, programs: Programs, snapshot: Snapshot, settings: S
 
 def _publish_again(entry: ProgramEntry, entries: list[ProgramEntry]) -> None:
     try:
-        published_ports.reserve(entry, entries, os.geteuid())  # its right to these ports was checked at its start
+        published_ports.reserve(entry, entries, os.geteuid())  # permission for these ports was checked at its start
     except Refusal as refusal:
         log.error("%s is adopted without its published ports: %s", entry.identity.label, refusal)

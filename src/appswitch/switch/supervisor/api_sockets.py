@@ -1,4 +1,4 @@
-"""The API's socket and the port for metrics. The first client starts the process that serves both."""
+"""Owns the listeners of the HTTP API and of the metrics. The first client starts the process that serves both."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from appswitch.control.requests import ServeMetrics
 from appswitch.control.validation import malformed
 from appswitch.switch.processes import Exit
 from appswitch.switch.supervisor import control
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.text import listen_address
 
 log = logging.getLogger("appswitch.supervisor")
@@ -25,19 +25,19 @@ _API, _METRICS = "api", "metrics"
 
 
 class ApiSockets:
-    """The supervisor watches the listeners only while no process serves them."""
+    """Watches the listeners only while no API process is running (socket activation)."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: SupervisorContext) -> None:
         self._run_dir, self._loop, self._control = context.run_dir, context.loop, context.control
         self._forks, self._keeper = context.forks, context.keeper
         self._pid = 0
 
     def bind_metrics(self, address: str) -> None:
-        """Take the port, if there is an address. SwitchError."""
-        if (found := listen_address.parse(address)) is None:
+        """Bind the metrics port if an address is set. Raises SwitchError if that fails."""
+        if (parsed := listen_address.parse(address)) is None:
             return
         try:
-            listener = socket.create_server(found, family=socket.AF_INET6 if ":" in found[0] else socket.AF_INET)
+            listener = socket.create_server(parsed, family=socket.AF_INET6 if ":" in parsed[0] else socket.AF_INET)
         except OSError as error:
             reason = os.strerror(error.errno or 0)
             raise SwitchError(f"cannot serve metrics at {address} ({reason}): choose another with --metrics") from None
@@ -45,8 +45,8 @@ class ApiSockets:
         self._keeper.put(_METRICS, {"address": address}, [listener.detach()])
         log.info("metrics are at http://%s/metrics", address)
 
-    def add_metrics(self, client: control.Client, request: ServeMetrics) -> None:
-        """`up --metrics` for a switch that is up. SwitchError."""
+    def add_metrics(self, client: control.ControlConnection, request: ServeMetrics) -> None:
+        """Handle `up --metrics` for a running switch. Raises SwitchError if it is refused."""
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can open a port for its metrics")
         if (address := listen_address.canonical(request.address)) is None:
@@ -54,15 +54,15 @@ class ApiSockets:
         if _METRICS not in self._keeper.kept:
             self.bind_metrics(address)
             if self._pid:
-                os.kill(self._pid, signal.SIGTERM)  # the next one has both listeners
+                os.kill(self._pid, signal.SIGTERM)  # the next API process serves both listeners
             else:
                 self._watch()
-        elif (there := self._keeper.kept[_METRICS].document["address"]) != address:
-            raise SwitchError(f"the switch serves its metrics at {there}: stop it to choose another address")
+        elif (current := self._keeper.kept[_METRICS].document["address"]) != address:
+            raise SwitchError(f"the switch serves its metrics at {current}: stop it to choose another address")
         self._control.reply(client, {"ok": True})
 
     def open(self) -> None:
-        """Let clients come. The control socket must be there: the API's gets its mode and group."""
+        """Start listening. The control socket must exist, because the API socket copies its mode and group."""
         if _API not in self._keeper.kept:
             try:
                 self._keeper.put(_API, {}, [self._listen().detach()])
@@ -71,27 +71,27 @@ class ApiSockets:
         self._watch()
 
     def processes(self) -> list[tuple[str, int]]:
-        """Role and pid of the API's process, while there is one."""
+        """Return the role and process ID of the API process, if it is running."""
         return [("api", self._pid)] if self._pid else []
 
     def close(self) -> None:
-        """Free the port now, though other processes still hold the listener."""
+        """Release the ports now, although other processes still hold the listeners."""
         for fd in self._listeners().values():
             with suppress(OSError), socket.socket(fileno=os.dup(fd)) as listener:
                 listener.shutdown(socket.SHUT_RDWR)
 
     def _listen(self) -> socket.socket:
-        like = os.stat(self._run_dir.control)
+        control_stat = os.stat(self._run_dir.control)
         with suppress(FileNotFoundError):
             os.unlink(self._run_dir.api)
-        gid = None if like.st_gid == os.getegid() else like.st_gid
-        return control.listen(self._run_dir.api, stat.S_IMODE(like.st_mode), gid)
+        gid = None if control_stat.st_gid == os.getegid() else control_stat.st_gid
+        return control.listen(self._run_dir.api, stat.S_IMODE(control_stat.st_mode), gid)
 
     def _listeners(self) -> dict[str, int]:
         return {key: self._keeper.kept[key].fds[0] for key in (_API, _METRICS) if key in self._keeper.kept}
 
     def _watch(self) -> None:
-        # Edge-triggered: when no process can be had, the next client brings the next try.
+        # Edge-triggered, so that a failed fork is retried only when the next client connects.
         for fd in self._listeners().values():
             self._loop.forget(fd)
             self._loop.watch(fd, select.EPOLLIN | select.EPOLLET, self._on_client)
@@ -117,15 +117,15 @@ class ApiSockets:
         self._watch()
 
     def _drop_waiting(self) -> None:
-        """Or they would start a process that cannot serve them again and again."""
+        """Close the queued connections, which would otherwise keep restarting a process that fails."""
         for fd in self._listeners().values():
             with suppress(OSError), socket.socket(fileno=os.dup(fd)) as listener:
                 for _ in range(socket.SOMAXCONN):
                     listener.accept()[0].close()
 
     def _serve(self) -> None:
-        os.umask(0o022)  # compiled modules that Python keeps beside the sources are for every user
-        from appswitch.switch.api import server  # here, for most switches never need it
+        os.umask(0o022)  # cached bytecode must be readable by every user
+        from appswitch.switch.api import server  # imported late, because most switches never need it
 
         listeners = self._listeners()
         server.run(self._run_dir, listeners.get(_API), listeners.get(_METRICS))

@@ -1,7 +1,7 @@
-"""The supervisor's child processes: forked without exec, so that they share the memory of what is loaded already.
+"""One child process of the supervisor. Children are forked without exec, so that they share the loaded modules.
 
-A child is bound to its supervisor by a SOCK_SEQPACKET pair: when the supervisor shuts that, the child exits by itself.
-When the supervisor dies it gets a signal (PR_SET_PDEATHSIG, prctl(2)).
+Each has a SOCK_SEQPACKET channel to the supervisor, and exits when that is shut down. If the supervisor dies, the child
+gets a signal (PR_SET_PDEATHSIG, prctl(2)).
 """
 
 from __future__ import annotations
@@ -26,37 +26,36 @@ from appswitch.switch.supervisor.forks import Forks, OnExit
 log = logging.getLogger("appswitch.supervisor")
 
 _PID = struct.Struct("=Q")
-_PIDS = 4096
-#: So many workers that exited when idle stay in the ring: their connections may still wait in listeners' queues.
-_RETIRED_PIDS = 512
+_RING_SIZE = 4096
+#: How many idle workers that exited stay in the ring, because their connections may still be in listeners' queues.
+_MAX_RETIRED_PIDS = 512
 
-#: Read at one go before others get their turn.
+#: The number of messages that are read from one child in one turn of the loop.
 _BATCH = 64
 
 
 class PidRing:
-    """The process ids of the workers in a shared file: 4,096 numbers of 8 bytes, the newest in place of the oldest.
+    """A shared file with the process IDs of the last 4,096 workers, 8 bytes each.
 
-    They know by it which connections to a listener come from the switch itself (SO_PEERCRED). An old one stays:
-    a listener that its process made, and the client's end of each connection to it, have its number for life.
-    Workers that come and go on demand reuse each other's slots, or they would push the others out.
+    Workers use it to recognize connections that the switch itself made (SO_PEERCRED). Old IDs stay, because a socket
+    keeps the ID of its creator for life. On-demand workers reuse each other's slots, so as not to evict the others.
     """
 
     def __init__(self, count: int = 0) -> None:
-        """`count`: how many were entered before."""
+        """Continue a ring to which `count` IDs have been added."""
         self.count, self._fd = count, -1
         self._slots: dict[int, int] = {}
         self._retired: deque[int] = deque()
 
     def open(self, path: str) -> None:
         self._fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
-        reserve(self._fd, _PIDS * _PID.size)
+        reserve(self._fd, _RING_SIZE * _PID.size)
 
     def add(self, pid: int) -> None:
-        if len(self._retired) > _RETIRED_PIDS:
+        if len(self._retired) > _MAX_RETIRED_PIDS:
             slot = self._retired.popleft()
         else:
-            slot = self.count % _PIDS
+            slot = self.count % _RING_SIZE
             self.count += 1
             if slot in self._retired:
                 self._retired.remove(slot)
@@ -64,16 +63,16 @@ class PidRing:
         self._slots[slot] = pid
 
     def retire(self, pid: int) -> None:
-        """This worker has no program any more."""
+        """Allow the slot of an idle worker to be reused."""
         for slot in [slot for slot, each in self._slots.items() if each == pid]:
             del self._slots[slot]
             self._retired.append(slot)
 
 
 class Child:
-    """One place for a process (the relay, a worker): who fills it now, and what is still to be sent to it.
+    """The slot for one role (the relay, a worker): its current process, and the messages that are queued for it.
 
-    `orphaned` ends it when its supervisor dies; one that `outlasts` it finishes its work first, and is not awaited.
+    The process gets `death_signal` when the supervisor dies. One that `outlives_supervisor` first finishes its work.
     """
 
     def __init__(
@@ -81,19 +80,19 @@ class Child:
         role: str,
         name: str,
         body: Callable[[socket.socket], NoReturn],
-        orphaned: signal.Signals = signal.SIGTERM,
+        death_signal: signal.Signals = signal.SIGTERM,
         *,
-        outlasts: bool = False,
+        outlives_supervisor: bool = False,
     ) -> None:
-        self.outlasts = outlasts
+        self.outlives_supervisor = outlives_supervisor
         self.role, self.name = role, name
-        self._body, self._orphaned = body, orphaned
+        self._body, self._death_signal = body, death_signal
         self.pid = 0
         self.pidfd = -1
         self.killed = False
-        #: It ends at its own wish: another follows only if one is needed.
+        #: True if the process is exiting on purpose. It is then replaced only if it is needed.
         self.renewed = False
-        #: When it last did, by the monotonic clock.
+        #: The monotonic time of the last planned restart.
         self.renewed_at = float("-inf")
         self.control: socket.socket | None = None
         self.throttle = Throttle()
@@ -105,25 +104,25 @@ class Child:
 
     @property
     def serving(self) -> bool:
-        """It runs, and is not about to end."""
+        """Whether the process is running and not about to exit."""
         return self.control is not None and not self.renewed and not self.killed
 
     def start(self, forks: Forks, on_exit: OnExit) -> None:
-        """Fill the place; OSError when no process can be had."""
-        ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC, 0)
-        with theirs:
-            ours.setblocking(False)
+        """Start the process. Raises OSError if the fork fails."""
+        parent_end, child_end = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC, 0)
+        with child_end:
+            parent_end.setblocking(False)
             try:
                 self.pid, self.pidfd = forks.spawn(
-                    self.name, lambda: self._body(theirs), [theirs.fileno()], self._orphaned, on_exit
+                    self.name, lambda: self._body(child_end), [child_end.fileno()], self._death_signal, on_exit
                 )
             except BaseException:
-                ours.close()
+                parent_end.close()
                 raise
-        self.control = ours
+        self.control = parent_end
 
-    def vacate(self) -> list[int]:
-        """After its end: the place is free; returns the descriptors to close."""
+    def reset(self) -> list[int]:
+        """Reset the slot after the process has exited, and return the descriptors to close."""
         fds = self.hang_up()
         self.pid, self.pidfd, self.killed, self.renewed = 0, -1, False, False
         return fds
@@ -133,45 +132,45 @@ class Child:
             signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
             self.killed = True
 
-    def orphan(self) -> None:
-        """End it as the supervisor's death would."""
+    def signal_exit(self) -> None:
+        """Send the signal that the supervisor's death would send."""
         if self.alive:
-            signal.pidfd_send_signal(self.pidfd, self._orphaned)
+            signal.pidfd_send_signal(self.pidfd, self._death_signal)
 
     def hang_up(self) -> list[int]:
-        """Part from the control socket, whose descriptor is returned to be closed: the child exits."""
+        """Shut the channel down, which makes the child exit. Return the descriptors to close."""
         self._queue.clear()
         if self.control is None:
             return []
         try:
-            self.control.shutdown(socket.SHUT_RDWR)  # for the keeper has a copy
+            self.control.shutdown(socket.SHUT_RDWR)  # closing is not enough, because the keeper has a copy
         except OSError:
-            pass  # the child has gone
+            pass  # the child has exited
         fd = self.control.detach()
         self.control = None
         return [fd]
 
     def abandon(self) -> None:
-        """Let go of the descriptors without closing them, in a process forked from ours."""
+        """Release the channel without closing it, in a forked process."""
         if self.control is not None:
             self.control.detach()
             self.control = None
 
-    # messages -------------------------------------------------------------------------------------
-
-    def tell(self, number: int, message: Message) -> bool:
-        """Send or queue; True if something is queued. Its descriptors must stay open until it is sent."""
+    def send(self, number: int, message: Message) -> bool:
+        """Send or queue a message, and return whether any is queued. Its descriptors must stay open until it is
+        sent.
+        """
         if self.control is None:
             return False
         self._queue.append((number, *codec.encode(message)))
         return self.flush()
 
     def forget_program(self, number: int) -> None:
-        """Drop what is queued about a program, whose descriptors are about to be closed."""
+        """Drop the queued messages about a program whose descriptors are about to be closed."""
         self._queue = deque(item for item in self._queue if item[0] != number)
 
     def flush(self) -> bool:
-        """Send what is queued; True when something is left."""
+        """Send the queued messages, and return whether any are left."""
         while self._queue and self.control is not None:
             _, data, fds = self._queue[0]
             try:
@@ -179,22 +178,23 @@ class Child:
             except (BlockingIOError, InterruptedError):
                 return True
             except OSError as error:
-                # ETOOMANYREFS: too many descriptors in flight until the child reads; it will.
+                # ETOOMANYREFS: too many descriptors are in flight until the child reads some.
                 if error.errno in (errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM):
                     return True
-                self._queue.clear()  # it is dying; its successor is told everything
+                self._queue.clear()  # the child is exiting, and its replacement gets the whole state
                 return False
             self._queue.popleft()
         return False
 
     def receive(self) -> Iterator[Message]:
-        """What the child has said; EOFError at the end of its control socket."""
+        """Yield the child's pending messages. Raises EOFError if it has closed its channel."""
         return receive(self.control, self.role) if self.control is not None else iter(())
 
 
 def receive(control: socket.socket, role: str) -> Iterator[Message]:
-    """What a child has said. Each message leaves the socket when the next is asked for, so that it is not lost with
-    this process; it may then be heard twice. EOFError at the end of the control socket.
+    """Yield a child's pending messages. Raises EOFError if it has closed its channel.
+
+    A message is only dequeued after it was handled, so a crash can repeat it but not lose it.
     """
     for _ in range(_BATCH):
         try:
@@ -212,14 +212,14 @@ def receive(control: socket.socket, role: str) -> Iterator[Message]:
                 skip(control)
 
 
-def receive_last(control: socket.socket, role: str) -> Iterator[Message]:
-    """All that a child said before it ended."""
-    said = True
+def receive_remaining(control: socket.socket, role: str) -> Iterator[Message]:
+    """Yield all the messages that a child sent before it exited."""
+    received = True
     try:
-        while said:
-            said = False
+        while received:
+            received = False
             for item in receive(control, role):
-                said = True
+                received = True
                 yield item
     except EOFError:
         pass

@@ -1,4 +1,4 @@
-"""The supervisor's child processes, started again when they die, each told what is its concern."""
+"""Starts the supervisor's child processes, exchanges messages with them, and restarts them when they exit."""
 
 from __future__ import annotations
 
@@ -13,56 +13,54 @@ from appswitch.linux.timers import Timer
 from appswitch.switch.backoff import FORK_RETRY
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.processes import Exit
-from appswitch.switch.supervisor.child import Child, PidRing, receive_last
+from appswitch.switch.supervisor.child import Child, PidRing, receive_remaining
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds until a child may again have another take its place.
-_RENEW_EVERY = 600.0
-#: Half of the ring, so that the running workers stay in it.
+#: The minimum number of seconds between two restarts that a child requests.
+_MIN_RENEW_INTERVAL = 600.0
+#: Half of the ring of process IDs, so that the running workers stay in it.
 _MAX_INHERITED_PIDS = 2048
 
 
 class Children:
-    """`greet` is called with each child that has been started, to tell it what it is for; `heard` with what one says
-    and its descriptors, which it must close; `ended` when one has ended, and says whether it is to be started again.
-    """
+    """Manages all children. `on_message` must close a message's descriptors; `should_restart` is called at an exit."""
 
     def __init__(
         self,
         loop: SupervisorLoop,
-        greet: Callable[[Child], None],
-        heard: Callable[[Child, Message], None],
-        ended: Callable[[Child], bool],
+        on_start: Callable[[Child], None],
+        on_message: Callable[[Child, Message], None],
+        should_restart: Callable[[Child], bool],
         forks: Forks,
         keeper: KeeperLink,
     ) -> None:
-        self._loop, self._greet, self._heard, self._ended = loop, greet, heard, ended
+        self._loop, self._on_start, self._on_message, self._should_restart = loop, on_start, on_message, should_restart
         self._forks, self._keeper = forks, keeper
-        before = keeper.kept["staff"].document if "staff" in keeper.kept else {}
-        #: When the switch came up, by the monotonic clock.
-        self.started: float = before.get("started", time.monotonic())
-        self._pids = PidRing(before.get("pids", 0))
+        stored = keeper.kept["staff"].document if "staff" in keeper.kept else {}
+        #: The monotonic time at which the switch started. It is stored under the key "staff".
+        self.started_at: float = stored.get("started", time.monotonic())
+        self._pids = PidRing(stored.get("pids", 0))
         self._children: list[Child] = []
         self._restarts: dict[Child, Timer] = {}
 
     def open(self, pids: str) -> None:
-        """Open the file of the workers' process ids, before any is started. OSError."""
+        """Open the file of the workers' process IDs, before any worker starts. Raises OSError if that fails."""
         self._pids.open(pids)
 
     def trust(self, pids: list[int]) -> None:
-        """Have workers accept the connections that these workers of a previous switch left in listeners' queues."""
+        """Make workers accept the connections that these workers of a previous switch left in listeners' queues."""
         for pid in pids[-_MAX_INHERITED_PIDS:]:
             self._pids.add(pid)
-        self._keeper.put("staff", {"started": self.started, "pids": self._pids.count})
+        self._keeper.put("staff", {"started": self.started_at, "pids": self._pids.count})
 
     def alive(self) -> list[Child]:
         return [child for child in self._children if child.alive]
 
     def start(self, child: Child) -> None:
-        """Start it, now or as soon as a process can be had."""
+        """Start a child. If the fork fails, retry until it succeeds."""
         if child not in self._children:
             self._children.append(child)
             self._restarts[child] = Timer(self._loop, partial(self.start, child))
@@ -74,26 +72,26 @@ class Children:
             self._restarts[child].start(FORK_RETRY)
             return
         assert child.control is not None
-        if child.role.startswith(("worker", "gateway")):  # before the first message: until then it connects to nobody
+        if child.role.startswith(("worker", "gateway")):  # before its first message, so before it connects
             self._pids.add(child.pid)
         self._keeper.put(f"child/{child.role}", {"pid": child.pid}, [child.pidfd, child.control.fileno()])
-        self._keeper.put("staff", {"started": self.started, "pids": self._pids.count})
+        self._keeper.put("staff", {"started": self.started_at, "pids": self._pids.count})
         self._loop.watch(child.control.fileno(), select.EPOLLIN, partial(self._on_child, child))
-        self._greet(child)
+        self._on_start(child)
 
-    def tell(self, child: Child, number: int, message: Message) -> None:
-        """Tell it about program `number` (0: none), as soon as it listens."""
-        if child.tell(number, message) and child.control is not None:
+    def send(self, child: Child, number: int, message: Message) -> None:
+        """Send a message about program `number` (0 for none), as soon as the child's channel has room."""
+        if child.send(number, message) and child.control is not None:
             self._loop.change(child.control.fileno(), select.EPOLLIN | select.EPOLLOUT)
 
     def dismiss(self, child: Child) -> None:
-        """Part from it: it ends by itself."""
+        """Close a child's channel, which makes it exit, and cancel any pending restart."""
         if child in self._restarts:
             self._restarts[child].cancel()
         if child.alive:
-            self._part(child)
+            self._disconnect(child)
 
-    def _part(self, child: Child) -> None:
+    def _disconnect(self, child: Child) -> None:
         self._keeper.put(f"child/{child.role}", {"pid": child.pid}, [child.pidfd])
         self._loop.close_later(child.hang_up())
 
@@ -101,58 +99,58 @@ class Children:
         for child in self._children:
             self.dismiss(child)
 
-    def orphan_all(self) -> None:
-        """Have all end as if the supervisor had died; what they say last is still heard."""
+    def signal_all(self) -> None:
+        """Make all children exit as if the supervisor had died. Their last messages are still handled."""
         for timer in self._restarts.values():
             timer.cancel()
         for child in self.alive():
-            child.orphan()
-            if child.outlasts:
+            child.signal_exit()
+            if child.outlives_supervisor:
                 self._children.remove(child)
 
     def abandon(self) -> None:
-        """In a forked process: let go of every descriptor without closing it."""
+        """Release all channels without closing them, in a forked process."""
         for child in self._children:
             child.abandon()
 
     def _on_exit(self, child: Child, status: Exit) -> None:
-        self._hear_last(child)
+        self._receive_remaining(child)
         self._keeper.drop(f"child/{child.role}")
         renewed = child.renewed
-        self._loop.close_later(child.vacate())
-        if renewed and self._ended(child):
+        self._loop.close_later(child.reset())
+        if renewed and self._should_restart(child):
             self.start(child)
         elif not renewed:
-            self._fill_again(child, str(status))
+            self._restart(child, str(status))
 
     def renew(self, child: Child) -> None:
-        """Have another take its place as soon as it is between two calls; not too often, for calls wait meanwhile."""
+        """Restart a worker between two calls. This is rate limited, because calls wait during the restart."""
         now = time.monotonic()
-        if child.control is not None and now - child.renewed_at >= _RENEW_EVERY:
+        if child.control is not None and now - child.renewed_at >= _MIN_RENEW_INTERVAL:
             log.info("%s is being replaced to release the memory of closed connections", child.role)
             child.renewed, child.renewed_at = True, now
-            child.orphan()
+            child.signal_exit()
 
     def retire(self, child: Child) -> None:
-        """End an idle worker, as soon as it is between two calls."""
+        """Stop an idle worker between two calls."""
         if child.serving:
             self._pids.retire(child.pid)
             child.renewed = True
-            child.orphan()
+            child.signal_exit()
 
     def replace(self, child: Child) -> None:
-        """Its place is free though it has not ended: it was killed, and will end when the kernel lets it."""
+        """Replace a child that was killed but is stuck in the kernel, without waiting for its exit."""
         pid = child.pid
         self._forks.watch(child.pidfd, lambda _: log.info("process %d, which could not be killed, has exited", pid))
-        self._loop.close_later(child.vacate())
+        self._loop.close_later(child.reset())
         self._keeper.drop(f"child/{child.role}")
-        self._fill_again(child, "does not exit")
+        self._restart(child, "does not exit")
 
-    def _fill_again(self, child: Child, words: str) -> None:
-        if not self._ended(child):
+    def _restart(self, child: Child, reason: str) -> None:
+        if not self._should_restart(child):
             return
         self._keeper.count_restart()
-        log.error("%s %s; restarting it", child.role, words)
+        log.error("%s %s; restarting it", child.role, reason)
         delay = child.throttle.on_exit(time.monotonic())
         if delay:
             self._restarts[child].start(delay)
@@ -164,26 +162,26 @@ class Children:
             self._loop.change(child.control.fileno(), select.EPOLLIN)
         if not events & (select.EPOLLIN | select.EPOLLHUP | select.EPOLLERR):
             return
-        if not self._hear(child):
-            # It is dying; should it not be, it is of no more use.
-            self._part(child)
+        if not self._receive(child):
+            # The child closed its channel, so it is either exiting or useless.
+            self._disconnect(child)
             child.kill()
 
-    def _hear_last(self, child: Child) -> None:
-        """What it said before it died."""
-        line, child.control = child.control, None
-        if line is None:
+    def _receive_remaining(self, child: Child) -> None:
+        """Handle the messages that a child sent before it exited."""
+        channel, child.control = child.control, None
+        if channel is None:
             return
-        self._loop.forget(line.fileno())
-        with line:
-            for message in receive_last(line, child.role):
-                self._heard(child, message)
+        self._loop.forget(channel.fileno())
+        with channel:
+            for message in receive_remaining(channel, child.role):
+                self._on_message(child, message)
 
-    def _hear(self, child: Child) -> bool:
-        """Have heard what it has said; False at the end of that."""
+    def _receive(self, child: Child) -> bool:
+        """Handle a child's pending messages. Return False if it has closed its channel."""
         try:
             for message in child.receive():
-                self._heard(child, message)
+                self._on_message(child, message)
         except EOFError:
             return False
         return True

@@ -1,4 +1,7 @@
-"""The supervisor's part in a cluster: whether this switch is a member, its router, and what others are told of it."""
+"""The supervisor's side of clustering: joins and leaves, saves the membership, and runs the router.
+
+The router process speaks to the other hosts. This host's address and keys go from it to the workers and the relay.
+"""
 
 from __future__ import annotations
 
@@ -28,16 +31,16 @@ from appswitch.switch import address_range, membership, trust_file
 from appswitch.switch.membership import Membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds for a router to say whether it has joined, and to leave.
-_PATIENCE = 20.0
+#: Seconds for the router to join or to leave.
+_ROUTER_TIMEOUT = 20.0
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
     "at which other hosts reach this one"
@@ -45,19 +48,22 @@ _NOT_IN_A_CLUSTER = (
 
 
 class Cluster:
-    """The router runs while this switch is a member. `memory`: the file that keeps the membership over its end."""
+    """Runs the router while this switch is a member. The membership is saved at `membership_path`."""
 
-    def __init__(self, context: Context, memory: str) -> None:
-        self._run_dir, self._file = context.run_dir, MembershipFile(memory, Timer(context.loop, self._retry_save))
+    def __init__(self, context: SupervisorContext, membership_path: str) -> None:
+        self._run_dir, self._file = (
+            context.run_dir,
+            MembershipFile(membership_path, Timer(context.loop, self._retry_save)),
+        )
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
         self._gateway, self._compiler = context.roles.gateway, context.roles.compiler
-        #: How many words about this host each worker, and the relay, has not answered yet.
-        self._unanswered: Counter[Child] = Counter()
+        #: For each child, the number of `SetNode` messages that it has not acknowledged.
+        self._unacknowledged: Counter[Child] = Counter()
         self.membership: Membership | None = None
         self._node = LocalNode()
         self._must_join = False
-        #: The pending join succeeds even if no member answers; it fails if it cannot be saved.
+        #: A rejoin succeeds even if no member answers. With `_must_save`, the join fails if it cannot be saved.
         self._rejoining = self._must_save = False
         #: The members that were last known to be alive.
         self._join_seeds: list[membership.Address] = []
@@ -65,27 +71,29 @@ class Cluster:
         #: A join or a leave is in progress.
         self.pending = False
         self._timeout = Timer(context.loop, self._on_timeout)
-        self._waiting: list[Client] = []
-        self._asked: dict[int, Client] = {}  # about keys, by number
+        self._waiting: list[ControlConnection] = []
+        self._forwarded: dict[
+            int, ControlConnection
+        ] = {}  # clients that wait for the router's reply, by request number
         self._number = itertools.count()
-        #: Called with the label of a cluster that this host begins.
-        self.founded: Callable[[str], None] = lambda label: None
-        #: Why it could not join.
+        #: Called with the label of a cluster that this host creates.
+        self.on_founded: Callable[[str], None] = lambda label: None
+        #: The reason why the last join failed.
         self.failure: str | None = None
 
     @property
-    def on(self) -> bool:
+    def is_member(self) -> bool:
         return self.membership is not None
 
     @property
     def _network(self) -> IPv4Network:
-        """Where this switch's names get their addresses from."""
+        """The range of this switch's virtual IPs."""
         return IPv4Network(self._keeper.kept["settings"].document["network"])
 
-    # turning it on and off -------------------------------------------------------------------------------
+    # Joining and leaving
 
     def begin(self, settings: Membership, *, must_join: bool, rejoining: bool = False) -> None:
-        """Become a member: start the router. `must_join`: a seed must take us, or with `rejoining` none refuse us."""
+        """Start the router. With `must_join`, a seed must accept this host; if also `rejoining`, none may refuse it."""
         if settings.drained:
             with closing(Table(self._run_dir.table)) as table:
                 table.marks.put([states.HOST], states.DRAIN, draining.DrainRequest(draining.DRAIN).mark(0))
@@ -96,12 +104,12 @@ class Cluster:
         self.membership, self._must_join, self.failure, self._leaving = settings, must_join, None, False
         self._join_seeds = list(settings.seeds)
         if not settings.seeds:
-            self.founded(settings.label)
-        self._await_router(_PATIENCE)
+            self.on_founded(settings.label)
+        self._await_router(_ROUTER_TIMEOUT)
         self._children.start(self.router)
 
     def resume(self) -> None:
-        """Be the member that a supervisor before this one was, if it was."""
+        """Restore the previous supervisor's membership, if it had one."""
         item = self._keeper.kept.get("cluster")
         if item is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
@@ -111,8 +119,8 @@ class Cluster:
             self._join_seeds = list(self.membership.seeds)
             self._file.load()
             if not self._file.restores(self.membership):
-                self._remember()
-            self._tell_workers()
+                self._save()
+            self._broadcast_node()
             self._children.start(self.router)
 
     def save_host_state(self) -> None:
@@ -122,7 +130,7 @@ class Cluster:
         before, self.membership = self.membership, self._with_host_state(self.membership)
         if self._must_save or (before == self.membership and self._file.restores(before)):
             return
-        self._remember()
+        self._save()
         if not self._file.restores(self.membership):
             raise SwitchError(f"this is in effect now, but a restart would undo it; {self._file.error}")
 
@@ -133,22 +141,22 @@ class Cluster:
         return replace(member, drained=drained, options=membership.saved_options(options))
 
     def problems(self) -> tuple[str, ...]:
-        """For `status`."""
+        """Return the warnings for `status`."""
         return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
 
-    def join(self, client: Client, request: JoinCluster) -> None:
+    def join(self, client: ControlConnection, request: JoinCluster) -> None:
         self._check_ready(client)
         self._join(ClusterSpec.from_request(request.cluster), rejoin=request.rejoin)
         self._waiting.append(self._hold(client))
         if not self.pending:
-            self._settle(None)
+            self._finish(None)
 
-    def leave(self, client: Client, request: LeaveCluster) -> None:
+    def leave(self, client: ControlConnection, request: LeaveCluster) -> None:
         self._check_ready(client)
         self._leave(force=request.force)
         self._waiting.append(self._hold(client))
 
-    def send_token(self, client: Client, _: GetToken) -> None:
+    def send_token(self, client: ControlConnection, _: GetToken) -> None:
         self._check_owner(client)
         if self.membership is not None and self.membership.secure:
             self.manage_trust(client, ManageTrust(action="token"))
@@ -156,25 +164,25 @@ class Cluster:
             self._control.reply(client, {"ok": True, "result": self._token()})
             self._control.drop(client)
 
-    def manage_trust(self, client: Client, request: ManageTrust) -> None:
+    def manage_trust(self, client: ControlConnection, request: ManageTrust) -> None:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()
-        self._asked[number := next(self._number)] = self._hold(client)
-        self._children.tell(self.router, 0, messages.TrustRequest(number, request.message()))
+        self._forwarded[number := next(self._number)] = self._hold(client)
+        self._children.send(self.router, 0, messages.TrustRequest(number, request.message()))
 
-    def _check_owner(self, client: Client) -> None:
+    def _check_owner(self, client: ControlConnection) -> None:
         if client.uid not in (0, os.geteuid()):
             raise SwitchError(
                 f"the switch in {self._run_dir} is user {os.geteuid()}'s: only that user and root may do this"
             )
 
-    def _check_ready(self, client: Client) -> None:
+    def _check_ready(self, client: ControlConnection) -> None:
         self._check_owner(client)
         if self.pending or self._leaving:
             raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
 
-    def _hold(self, client: Client) -> Client:
+    def _hold(self, client: ControlConnection) -> ControlConnection:
         """Exempt the client from the control socket's timeout until the router has answered."""
         self._control.release(client)
         client.busy = True
@@ -182,9 +190,9 @@ class Cluster:
 
     def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:
         if self.membership is None:
-            remembered = membership.load(self._file.path)
+            saved = membership.load(self._file.path)
             name = partial(membership.default_name, self._run_dir)
-            settings = membership.resolve(spec, remembered, name, self._network)
+            settings = membership.resolve(spec, saved, name, self._network)
             self.begin(settings, must_join=spec.token is not None)
             return
         settings = membership.resolve(spec, self.membership, lambda: "")
@@ -205,8 +213,8 @@ class Cluster:
             )
         if spec.token is not None:
             self.failure = None
-            self._await_router(_PATIENCE)
-            self._children.tell(self.router, 0, messages.Join(list(settings.seeds), rejoin))
+            self._await_router(_ROUTER_TIMEOUT)
+            self._children.send(self.router, 0, messages.Join(list(settings.seeds), rejoin))
 
     def _leave(self, *, force: bool) -> None:
         if not force:
@@ -219,15 +227,15 @@ class Cluster:
         self._begin_leaving(None)
 
     def _begin_leaving(self, failure: str | None) -> None:
-        """`failure` is reported once the host is out."""
+        """Start leaving the cluster. `failure` is reported once this host has left."""
         self._file.cancel_retry()
         self.failure = failure
         self._leaving = True
-        self._await_router(_PATIENCE if self.router.alive else 0.0)
+        self._await_router(_ROUTER_TIMEOUT if self.router.alive else 0.0)
         self.stop()
 
     def stop(self) -> None:
-        """Have the router leave the cluster, and end."""
+        """Make the router leave the cluster and exit."""
         self._children.dismiss(self.router)
 
     def _token(self) -> str:
@@ -243,7 +251,7 @@ class Cluster:
         if not self.router.alive:
             raise SwitchError("the router is restarting: try again in a moment")
 
-    def manage_keys(self, client: Client, request: ManageKeys) -> None:
+    def manage_keys(self, client: ControlConnection, request: ManageKeys) -> None:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()
@@ -254,25 +262,25 @@ class Cluster:
             except KeyRefused as error:
                 raise SwitchError(str(error)) from None
         if action != "list":
-            self._remember()
+            self._save()
             if self._file.error:
                 raise SwitchError(f"the keys are unchanged; {self._file.error}")
-        self._asked[number := next(self._number)] = self._hold(client)
-        self._children.tell(self.router, 0, messages.KeyRequest(number, action, key or "", request.force))
+        self._forwarded[number := next(self._number)] = self._hold(client)
+        self._children.send(self.router, 0, messages.KeyRequest(number, action, key or "", request.force))
 
-    # the router ------------------------------------------------------------------------------------------
+    # Messages from and to the router
 
-    def introduce(self) -> None:
-        """A router has been started: tell it what it is for."""
+    def on_router_start(self) -> None:
+        """Send a new router its configuration."""
         assert self.membership is not None
         must_join = self._must_join and self.pending
         start = messages.StartRouter(
             self.membership.document(), must_join, self.pending, self._rejoining, self._file.path
         )
-        self._children.tell(self.router, 0, start)
+        self._children.send(self.router, 0, start)
 
-    def heard(self, message: Message) -> None:
-        """The router has said something."""
+    def on_router_message(self, message: Message) -> None:
+        """Handle a message from the router."""
         member = self.membership
         match message:
             case messages.Joined() if self.pending and not self._leaving:
@@ -285,15 +293,15 @@ class Cluster:
                 self._update(replace(member, secure=True, enrollment=""))
             case messages.RestartRouter():
                 self.router.renewed = True
-                self.router.orphan()
+                self.router.signal_exit()
             case messages.AddressChanged(address, bind) if member and not self._leaving:
-                self._place(address, bind)
-                self._confirm()
+                self._update_node(address, bind)
+                self._confirm_keys()
             case messages.RingChanged(ring) if member and not self._leaving:
                 self._update(replace(member, ring=Ring.of(ring)))
                 if self._node.host:
-                    self._place(self._node.address, self._node.bind)
-                self._confirm()
+                    self._update_node(self._node.address, self._node.bind)
+                self._confirm_keys()
             case messages.SerfKeysChanged(changed) if member and member.serf is not None:
                 self._update(replace(member, serf=replace(member.serf, keys=changed)))
             case messages.WearChanged(wear) if member and not self._leaving:
@@ -307,18 +315,18 @@ class Cluster:
     def _update(self, member: Membership) -> None:
         self.membership = member
         if not self.pending:
-            self._remember()
+            self._save()
 
     def _complete_join(self) -> None:
-        self._remember()
+        self._save()
         if self._file.error and self._must_save:
             self._begin_leaving(f"this host has not joined, because a restart would undo it; {self._file.error}")
         else:
-            self._confirm()
-            self._settle(None)
+            self._confirm_keys()
+            self._finish(None)
 
-    def _place(self, address: str, bind: str) -> None:
-        """This host is there, and has these keys."""
+    def _update_node(self, address: str, bind: str) -> None:
+        """Update this host's address and header keys, and send any change to the children."""
         assert self.membership is not None
         settings = self.membership
         header_keys = tuple(keys.derive(secret, keys.HEADER) for secret in settings.ring.secrets)
@@ -326,92 +334,92 @@ class Cluster:
         if node != self._node:
             self._node = node
             if not self.pending:
-                self._put()
-            self._tell_workers()
+                self._store_in_keeper()
+            self._broadcast_node()
 
-    def _tell_workers(self) -> None:
+    def _broadcast_node(self) -> None:
         for child in (*self._workers, self._relay, self._gateway, self._compiler):
-            self._tell_worker(child)
+            self._send_node(child)
 
-    def _tell_worker(self, child: Child) -> None:
+    def _send_node(self, child: Child) -> None:
         if child.control is not None:
-            self._unanswered[child] += 1
-            self._children.tell(child, 0, messages.SetNode(self._node))
+            self._unacknowledged[child] += 1
+            self._children.send(child, 0, messages.SetNode(self._node))
 
     @property
     def node(self) -> LocalNode:
         return self._node
 
-    def greet_worker(self, child: Child) -> None:
-        """A worker, or the relay, has been started: tell it what this host is."""
+    def on_child_start(self, child: Child) -> None:
+        """Send this host's address and keys to a child that has just started."""
         if self._node.host:
-            self._tell_worker(child)
+            self._send_node(child)
 
-    def worker_heard(self, child: Child) -> None:
-        """A worker, or the relay, goes by what it was told."""
-        self._unanswered[child] = max(0, self._unanswered[child] - 1)
-        self._confirm()
+    def on_node_applied(self, child: Child) -> None:
+        """Note that a child has applied a `SetNode` message."""
+        self._unacknowledged[child] = max(0, self._unacknowledged[child] - 1)
+        self._confirm_keys()
 
-    def worker_ended(self, child: Child) -> None:
-        """It hears nothing any more; its successor is told at its start."""
-        del self._unanswered[child]
-        self._confirm()
+    def on_child_exit(self, child: Child) -> None:
+        """Stop waiting for a child that has exited. Its replacement gets the current state."""
+        del self._unacknowledged[child]
+        self._confirm_keys()
 
-    def _confirm(self) -> None:
-        """Tell the router once the cluster's keys are saved, and in use all over this host."""
-        if self.membership and self._file.has_keys_of(self.membership) and not any(self._unanswered.values()):
-            self._children.tell(self.router, 0, messages.RingApplied(self.membership.ring.document()))
+    def _confirm_keys(self) -> None:
+        """Notify the router once the cluster's keys are saved and every child uses them."""
+        if self.membership and self._file.has_keys_of(self.membership) and not any(self._unacknowledged.values()):
+            self._children.send(self.router, 0, messages.RingApplied(self.membership.ring.document()))
 
     def _answer(self, number: int, reply: wire.Message) -> None:
-        client = self._asked.pop(number)
+        client = self._forwarded.pop(number)
         self._control.reply(client, reply)
         client.sock.close()
 
-    def ended(self) -> bool:
-        """The router has ended; whether it is to be started again."""
-        for number in list(self._asked):
+    def on_router_exit(self) -> bool:
+        """Handle the router's exit, and return whether to restart it."""
+        for number in list(self._forwarded):
             self._answer(number, {"ok": False, "error": "the router exited: see the switch's log, and try again"})
         if self._leaving:
-            self._left()
+            self._complete_leave()
         elif self.pending and self._must_join:
             self._fail("the router exited: see the switch's log")
-        if not self.on:
+        if not self.is_member:
             self.remove_tunnel()
-        return self.on
+        return self.is_member
 
     def remove_tunnel(self) -> None:
-        """Call it when the router has ended for good."""
+        """Remove the WireGuard device, after the router has exited for good."""
         trust_file.remove_tunnel(self._file.path)
 
     def _retry_save(self) -> None:
-        self._remember()
-        self._confirm()
+        self._save()
+        self._confirm_keys()
 
     def _await_router(self, seconds: float) -> None:
         self.pending = True
         self._timeout.start(seconds)
 
     def _on_timeout(self) -> None:
-        self._timeout.start(_PATIENCE)  # until `_settle`
+        self._timeout.start(_ROUTER_TIMEOUT)  # until `_finish`
         if not self._leaving:
             self._fail("the router does not answer: see the switch's log")
         elif self.router.alive:
             self.router.kill()
         else:
-            self._left()
+            self._complete_leave()
 
     def _fail(self, reason: str) -> None:
-        first = not self._node.host  # else it was a member already
-        if first:
+        is_first_join = not self._node.host  # otherwise this host is already a member
+        if is_first_join:
             self.membership = None
             self._file.cancel_retry()
             self.stop()
         elif not self._leaving:
-            self._remember()  # what has changed while the join was pending
-            self._confirm()
-        self._settle(reason)
+            self._save()  # save what has changed during the join
+            self._confirm_keys()
+        self._finish(reason)
 
-    def _left(self) -> None:
+    def _complete_leave(self) -> None:
         self.membership, self._leaving = None, False
         self._keeper.drop("cluster")
         table = Table(self._run_dir.table)
@@ -420,26 +428,26 @@ class Cluster:
         finally:
             table.close()
         self._node = LocalNode()
-        self._tell_workers()
+        self._broadcast_node()
         try:
             trust_file.remove(self._file.path)
         except SwitchError as error:
             self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")
-        self._settle(self.failure)
+        self._finish(self.failure)
 
-    def _put(self) -> None:
+    def _store_in_keeper(self) -> None:
         assert self.membership is not None
         document = {"membership": self.membership.document(), "node": self._node.document()}
         self._keeper.put("cluster", document)
 
-    def _remember(self) -> None:
+    def _save(self) -> None:
         assert self.membership is not None
-        self._put()
+        self._store_in_keeper()
         self._file.save(self.membership)
 
-    def _settle(self, failure: str | None) -> None:
-        """What was waited for has happened, or failed."""
+    def _finish(self, failure: str | None) -> None:
+        """Finish the pending join or leave, and reply to the clients that wait for it."""
         self.failure, self.pending, self._must_save = failure, False, False
         self._timeout.cancel()
         waiting, self._waiting = self._waiting, []
@@ -447,18 +455,18 @@ class Cluster:
             if failure is not None:
                 self._control.reply(client, {"ok": False, "error": failure})
             else:
-                self._control.reply(client, {"ok": True, "result": self._joined()})
+                self._control.reply(client, {"ok": True, "result": self._join_result()})
             client.sock.close()
 
-    def _joined(self) -> dict[str, Any] | None:
-        """As `summary`, with a `remark` if there is something to be said; None when it has left."""
-        found = self.summary()
-        if found is not None and (remark := address_range.mismatch_warning(self._network, found["label"])):
-            found["remark"] = remark
-        return found
+    def _join_result(self) -> dict[str, Any] | None:
+        """Return `summary`, with a `remark` if there is a warning."""
+        result = self.summary()
+        if result is not None and (remark := address_range.mismatch_warning(self._network, result["label"])):
+            result["remark"] = remark
+        return result
 
     def summary(self) -> dict[str, Any] | None:
-        """For `status`; None outside a cluster."""
+        """Return the membership for `status`, or None outside a cluster."""
         if self.membership is None:
             return None
         serf, key = self.membership.serf, self.membership.ring.primary
@@ -472,6 +480,6 @@ class Cluster:
         }
 
     def abandon(self) -> None:
-        """In a forked process: let go of every descriptor without closing it."""
-        for client in [*self._waiting, *self._asked.values()]:
+        """Release the clients' sockets without closing them, in a forked process."""
+        for client in [*self._waiting, *self._forwarded.values()]:
             client.sock.detach()

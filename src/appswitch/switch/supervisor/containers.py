@@ -1,4 +1,4 @@
-"""Requests that concern containers. They are root's alone: the switch writes files and enters namespaces for them."""
+"""Handles requests about containers. Only root may send them, because they write files and enter namespaces."""
 
 from __future__ import annotations
 
@@ -11,21 +11,23 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import RegisterProgram, ServeContainer
 from appswitch.model.containers.container import Container
 from appswitch.switch import container_runtime, published_ports
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
-from appswitch.switch.supervisor.sandboxes import Sandboxes
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.sandboxes import SandboxTracker
 
 
-def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, request: ServeContainer) -> None:
-    """Hand the connection of `appswitch-runc` to a process of its own. SwitchError."""
+def serve_runtime(
+    context: SupervisorContext, sandboxes: SandboxTracker, client: ControlConnection, request: ServeContainer
+) -> None:
+    """Pass the connection of `appswitch-runc` to a new process. Raises SwitchError if it is refused."""
     _check_root(client)
-    if request.firewalled is not None:  # from that process
+    if request.firewalled is not None:  # this variant comes from that new process
         sandboxes.isolate(request.firewalled)
         context.control.reply(client, {"ok": True})
         return
     if request.version != container_runtime.VERSION:
         raise SwitchError("the runtime's version differs from the switch's: run `appswitch container install` again")
-    init.seccomp_filter()  # built once, here
+    init.seccomp_filter()  # fill the cache before the fork
     entries = [
         entry for entry in context.registry.attached() if entry.container and not published_ports.has_exited(entry)
     ]
@@ -38,8 +40,8 @@ def serve_runtime(context: Context, sandboxes: Sandboxes, client: Client, reques
     context.control.drop(client)
 
 
-def registered(client: Client, request: RegisterProgram) -> tuple[int, Container | None]:
-    """For which process an identity is asked, and its container. SwitchError."""
+def process_of(client: ControlConnection, request: RegisterProgram) -> tuple[int, Container | None]:
+    """Return the process ID and container of a `register` request. Raises SwitchError if it is refused."""
     if request.container is None:
         return client.pid, None
     _check_root(client)
@@ -50,6 +52,6 @@ def registered(client: Client, request: RegisterProgram) -> tuple[int, Container
     raise SwitchError("the request's container is malformed: start it through its engine")
 
 
-def _check_root(client: Client) -> None:
+def _check_root(client: ControlConnection) -> None:
     if client.uid != 0 or os.geteuid() != 0:
         raise SwitchError("containers need an engine and a switch that run as root: rootless ones are not served")

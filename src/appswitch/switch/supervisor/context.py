@@ -1,4 +1,4 @@
-"""What the larger parts of the supervisor all work with."""
+"""The objects that the supervisor's components share."""
 
 from __future__ import annotations
 
@@ -8,15 +8,15 @@ from appswitch.control.paths import RunDir
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import Registry
 from appswitch.switch.supervisor.children import Children
-from appswitch.switch.supervisor.control import Control
+from appswitch.switch.supervisor.control import ControlServer
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 from appswitch.switch.supervisor.roles import Roles
 
 
 @dataclass(frozen=True, slots=True)
-class Context:
-    """None of these knows the parts that use it: each tells `Supervisor` of its events, which passes them on."""
+class SupervisorContext:
+    """None of these knows the components: each reports its events to `Supervisor`, which passes them on."""
 
     run_dir: RunDir
     registry: Registry
@@ -25,4 +25,4 @@ class Context:
     keeper: KeeperLink
     children: Children
     roles: Roles
-    control: Control
+    control: ControlServer

@@ -1,4 +1,4 @@
-"""The control socket: clients come, ask one thing after the other, and go; a slow one waits by itself."""
+"""The server side of the control socket: accepts clients, reads their requests and replies, without ever blocking."""
 
 from __future__ import annotations
 
@@ -20,16 +20,16 @@ from appswitch.switch.supervisor import descriptors
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds that a client may take for its request, and a program from its identity to its start.
-PATIENCE = 10.0
-#: Connections pending at a time: in all, and of one user (but root and the switch's own).
-CLIENTS, CLIENTS_OF_USER = 1024, 128
-#: Seconds without new clients when the system has no descriptor left for one.
-_PAUSE = 1.0
+#: Seconds that a client may take to send a request, and a program to start after it has registered.
+CLIENT_TIMEOUT = 10.0
+#: The maximum number of open connections: in total, and for each user other than root and the switch's owner.
+MAX_CLIENTS, MAX_CLIENTS_PER_USER = 1024, 128
+#: Seconds to stop accepting when no descriptor is left.
+_ACCEPT_RETRY_DELAY = 1.0
 
 
-class Client:
-    """A connection to the control socket. `entry`: the identity that it holds; `busy`: it waits for our answer."""
+class ControlConnection:
+    """One connection. `entry` is the program that it has registered, and `busy` is set while it awaits a reply."""
 
     __slots__ = ("busy", "entry", "fds", "incoming", "is_launcher", "pid", "sock", "uid")
 
@@ -45,7 +45,7 @@ class Client:
 
 
 def listen(path: str, mode: int, gid: int | None) -> socket.socket:
-    """The control socket, which users may connect to as its mode and group say. SwitchError when it cannot be made."""
+    """Create a listening UNIX socket with this mode and group. Raises SwitchError if that fails."""
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     try:
         listener.setblocking(False)
@@ -64,80 +64,78 @@ def _log_exhaustion(error: OSError) -> None:
     log.warning("no client can be accepted for a while: %s", error)
 
 
-class Control:
-    """`handle` is called with each whole request; what it raises as
-    SwitchError is told the client. `late` is called when a client's time is over, `gone` when a client is dropped.
-    """
+class ControlServer:
+    """Calls `on_request` with each complete request, and sends any SwitchError that it raises to the client."""
 
     def __init__(
         self,
         loop: SupervisorLoop,
-        handle: Callable[[Client, wire.Message], None],
-        late: Callable[[Client], None],
-        gone: Callable[[Client], None],
+        on_request: Callable[[ControlConnection, wire.Message], None],
+        on_timeout: Callable[[ControlConnection], None],
+        on_close: Callable[[ControlConnection], None],
     ) -> None:
         self._loop = loop
         self._listener: socket.socket | None = None
-        self._handle, self._late, self._gone = handle, late, gone
+        self._on_request, self._report_timeout, self._on_close = on_request, on_timeout, on_close
         self._uid = os.geteuid()
-        #: Each with the id of its timeout.
-        self._clients: dict[Client, int] = {}
+        #: Maps each client to the ID of its timeout.
+        self._clients: dict[ControlConnection, int] = {}
         self._acceptor: Acceptor | None = None
 
     def open(self, listener: socket.socket) -> None:
-        """Let clients come."""
+        """Start accepting clients."""
         self._listener = listener
-        # One client a turn, so that a burst waits in the kernel's queue and does not count against the limits.
+        # Accept one client per turn, so that a burst waits in the kernel's queue and does not count against the limits.
         self._acceptor = Acceptor(
-            self._loop, listener.fileno(), self._on_accept, _log_exhaustion, batch=1, retry_delay=_PAUSE
+            self._loop, listener.fileno(), self._on_accept, _log_exhaustion, batch=1, retry_delay=_ACCEPT_RETRY_DELAY
         )
         self._acceptor.start()
 
-    def __contains__(self, client: Client) -> bool:
+    def __contains__(self, client: ControlConnection) -> bool:
         return client in self._clients
 
-    def _on_timeout(self, client: Client) -> None:
-        self._late(client)
+    def _on_timeout(self, client: ControlConnection) -> None:
+        self._report_timeout(client)
         self.drop(client)
 
-    def renew(self, client: Client) -> None:
-        """Its time begins anew."""
+    def reset_timeout(self, client: ControlConnection) -> None:
+        """Restart the client's timeout."""
         self._loop.cancel(self._clients.get(client, 0))
-        self._clients[client] = self._loop.call_later(PATIENCE, partial(self._on_timeout, client))
+        self._clients[client] = self._loop.call_later(CLIENT_TIMEOUT, partial(self._on_timeout, client))
 
-    def reply(self, client: Client, reply: wire.Message) -> bool:
-        """Replies are small: one that does not fit into the socket's buffer is to a client that reads nothing."""
+    def reply(self, client: ControlConnection, reply: wire.Message) -> bool:
+        """Send a reply, and return whether it fit. Replies are small, so only a client that never reads has no room."""
         return self.send(client, wire.encode(reply))
 
-    def send(self, client: Client, data: bytes) -> bool:
-        """The same with a reply that is encoded already."""
+    def send(self, client: ControlConnection, data: bytes) -> bool:
+        """Send a reply that is already encoded, and return whether it fit."""
         try:
             return client.sock.send(data, socket.MSG_NOSIGNAL | socket.MSG_DONTWAIT) == len(data)
         except OSError:
             return False
 
-    def refuse(self, client: Client, reason: str) -> None:
-        """Tell the client why not, and drop it."""
+    def refuse(self, client: ControlConnection, reason: str) -> None:
+        """Send an error and close the connection."""
         self.reply(client, {"ok": False, "error": reason})
         self.drop(client)
 
-    def drop(self, client: Client) -> None:
-        """End the connection."""
+    def drop(self, client: ControlConnection) -> None:
+        """Close the connection."""
         if self.release(client):
             self._loop.close_later([client.sock.detach()])
 
-    def release(self, client: Client) -> bool:
-        """Forget the connection without ending it; False when it is forgotten already."""
+    def release(self, client: ControlConnection) -> bool:
+        """Stop managing the connection but leave it open. Return False if it was already released."""
         if client not in self._clients:
             return False
         self._loop.cancel(self._clients.pop(client))
         self._loop.forget(client.sock.fileno())
         client.incoming.close()
-        self._gone(client)
+        self._on_close(client)
         return True
 
     def close(self, reason: str) -> None:
-        """No more clients; those that are pending are told."""
+        """Stop accepting, and refuse the connected clients."""
         if self._acceptor is not None:
             self._acceptor.stop()
         if self._listener is not None:
@@ -147,7 +145,7 @@ class Control:
             self.refuse(client, reason)
 
     def abandon(self) -> None:
-        """In a forked process: let go of every descriptor without closing it."""
+        """Release all sockets without closing them, in a forked process."""
         for client in self._clients:
             client.sock.detach()
         if self._listener is not None:
@@ -156,25 +154,25 @@ class Control:
     def _on_accept(self, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
         sock.setblocking(False)
-        client = Client(sock)
-        if self._crowded(client.uid):
+        client = ControlConnection(sock)
+        if self._is_over_limit(client.uid):
             self.reply(client, {"ok": False, "error": "the switch has too many requests at once: try again"})
             sock.close()
             return
-        self.renew(client)
+        self.reset_timeout(client)
         self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_client, client))
 
-    def _crowded(self, uid: int) -> bool:
-        if len(self._clients) >= CLIENTS:
+    def _is_over_limit(self, uid: int) -> bool:
+        if len(self._clients) >= MAX_CLIENTS:
             return True
         if uid in (0, self._uid):
             return False
-        return Counter(client.uid for client in self._clients)[uid] >= CLIENTS_OF_USER
+        return Counter(client.uid for client in self._clients)[uid] >= MAX_CLIENTS_PER_USER
 
-    def _on_client(self, client: Client, _: int) -> None:
+    def _on_client(self, client: ControlConnection, _: int) -> None:
         try:
             client.incoming.receive(client.sock)
-            whole = client.incoming.take()
+            request = client.incoming.take()
         except (BlockingIOError, InterruptedError):
             return
         except wire.MalformedMessage as error:
@@ -184,9 +182,9 @@ class Control:
         except OSError:
             self.drop(client)
             return
-        if whole is None:
+        if request is None:
             return
-        message, fds = whole
+        message, fds = request
         if client.busy:
             descriptors.close_all(fds)
             self.drop(client)
@@ -194,7 +192,7 @@ class Control:
         client.uid = other_hosts.acting_user(client.uid, message)
         client.fds = fds
         try:
-            self._handle(client, message)
+            self._on_request(client, message)
         except SwitchError as error:
             self.refuse(client, str(error))
         except Exception:

@@ -1,4 +1,4 @@
-"""The descriptors that a program hands over when it attaches, checked: its client may be anybody's."""
+"""Validates the descriptors that `appswitch run` sends when it attaches a program. The sender may be any user."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from appswitch.control.requests import AttachDescriptors
 from appswitch.linux import device
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
-#: Kind → how many there may be; in the order in which they come.
+#: The allowed counts for each kind of descriptor, in the order in which they are sent.
 _COUNTS: dict[str, tuple[int, ...]] = {
     "listener": (1,),
     "device": (1,),
@@ -29,7 +29,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
 _NETLINK_ROUTE, _NETLINK_SOCK_DIAG = 0, 4
-#: Kind → (families, type, protocol).
+#: The allowed families, type and protocol for each kind of socket.
 _SOCKETS = {
     "acceptors": (_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP),
     "fallback": ((socket.AF_INET,), socket.SOCK_STREAM, socket.IPPROTO_TCP),
@@ -41,42 +41,42 @@ _SOCKETS = {
 }
 
 
-def sort(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
-    """The descriptors by kind; SwitchError unless they are as many and of the kinds that their client says."""
-    wrong = SwitchError("the program's descriptors are malformed: use the same version of both")
-    found: dict[str, list[int]] = {}
+def group_by_kind(request: AttachDescriptors, fds: list[int], *, has_listener: bool = True) -> dict[str, list[int]]:
+    """Return the descriptors by kind. Raises SwitchError unless their counts and types match the request."""
+    malformed = SwitchError("the program's descriptors are malformed: use the same version of both")
+    groups: dict[str, list[int]] = {}
     rest = list(fds)
     for kind, allowed in (_COUNTS if has_listener else _COUNTS | {"listener": (0,)}).items():
         count = request.fds.get(kind, 0)
         if count not in allowed or count > len(rest):
-            raise wrong
-        found[kind], rest = rest[:count], rest[count:]
+            raise malformed
+        groups[kind], rest = rest[:count], rest[count:]
     if rest:
-        raise wrong
+        raise malformed
     kind = device_kind(request)
     try:
-        right = (
-            all(os.readlink(f"/proc/self/fd/{fd}") == _LISTENER_LINK for fd in found["listener"])
-            and all(_is_socket(fd, *allowed) for name, allowed in _SOCKETS.items() for fd in found[name])
-            and _is_device(found["device"][0], kind)
-            and all(map(_is_written_to, found["trace"]))
+        is_valid = (
+            all(os.readlink(f"/proc/self/fd/{fd}") == _LISTENER_LINK for fd in groups["listener"])
+            and all(_is_socket(fd, *allowed) for name, allowed in _SOCKETS.items() for fd in groups[name])
+            and _is_device(groups["device"][0], kind)
+            and all(map(_is_writable, groups["trace"]))
         )
-    except OSError:  # a socket that does not even tell its family
-        right = False
-    if not right:
-        raise wrong
-    return found
+    except OSError:  # a socket whose family cannot be read
+        is_valid = False
+    if not is_valid:
+        raise malformed
+    return groups
 
 
 def _is_device(fd: int, kind: str) -> bool:
-    """The relay reads and writes it as whoever runs the switch: it must be what it is said to be."""
+    """Check the device's type, because the relay reads and writes it with the switch's privileges."""
     if kind in (device.PACKET, device.PACKET_VNET):
         return _is_socket(fd, (socket.AF_PACKET,), socket.SOCK_RAW, None)
-    found = os.fstat(fd)
-    return stat.S_ISCHR(found.st_mode) and found.st_rdev == _TUN
+    status = os.fstat(fd)
+    return stat.S_ISCHR(status.st_mode) and status.st_rdev == _TUN
 
 
-def _is_written_to(fd: int) -> bool:
+def _is_writable(fd: int) -> bool:
     return fcntl.fcntl(fd, fcntl.F_GETFL) & os.O_ACCMODE != os.O_RDONLY
 
 
@@ -91,7 +91,7 @@ def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | No
 
 
 def device_kind(request: AttachDescriptors) -> str:
-    """The kind of the program's device; SwitchError when the relay does not know it."""
+    """Return the kind of the program's device. Raises SwitchError if the relay does not support it."""
     kind = str(request.device.get("kind"))
     if kind not in device.LINK_HEADER_SIZE:
         raise SwitchError("the program's device is of an unknown kind: use the same version of both")
@@ -99,6 +99,5 @@ def device_kind(request: AttachDescriptors) -> str:
 
 
 def close_all(fds: list[int]) -> None:
-    """Give back descriptors that nothing watches."""
     for fd in fds:
         os.close(fd)

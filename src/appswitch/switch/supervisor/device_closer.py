@@ -1,7 +1,7 @@
-"""The devices of programs that have ended, closed by another process.
+"""Closes the network devices of exited programs in a separate process.
 
-The kernel takes 10 to 30 ms for a device's last close(2), and whoever makes it waits. All others who hold copies (the
-relay, the keeper) close theirs as soon as they hear of the end: so the copies here are the last ones, after a while.
+The last close(2) of a device blocks for 10 to 30 ms. The relay and the keeper close their copies as soon as the program
+exits, so after a short delay the copies here are the last ones.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from appswitch.switch.supervisor.forks import Forks
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds for which devices are gathered: each process that closes them costs some milliseconds, too.
-_GATHER = 0.5
-#: So many are closed here: that takes no longer than to start a process.
-_FEW = 1
+#: Seconds for which devices are collected into a batch, because each fork also costs some milliseconds.
+_BATCH_DELAY = 0.5
+#: Up to this many devices are closed in the supervisor, which takes no longer than a fork.
+_MAX_INLINE = 1
 _TUNSETPERSIST = 0x400454CB
 
 
 class DeviceCloser:
-    """Descriptors of devices that are to be closed by and by."""
+    """Collects the descriptors of devices, and closes them in batches."""
 
     def __init__(self, loop: SupervisorLoop, forks: Forks) -> None:
         self._forks = forks
@@ -35,20 +35,20 @@ class DeviceCloser:
         self._timer = Timer(loop, self._close)
 
     def add(self, fds: Iterable[int]) -> None:
-        """To be closed; nobody watches them."""
+        """Schedule descriptors for closing. The event loop must not be watching them."""
         self._fds += fds
         if self._fds and not self._timer.pending:
-            self._timer.start(_GATHER)
+            self._timer.start(_BATCH_DELAY)
 
     def _close(self) -> None:
         fds, self._fds = self._fds, []
-        if len(fds) > _FEW:
-            self._have_closed(fds)
+        if len(fds) > _MAX_INLINE:
+            self._close_in_child(fds)
         else:
             close_devices(fds)
 
-    def _have_closed(self, fds: list[int]) -> None:
-        """Start a process that closes them after this one has."""
+    def _close_in_child(self, fds: list[int]) -> None:
+        """Fork a process that closes the devices after this process has closed its copies."""
         wait, hold = os.pipe()
         with open(wait, "rb"), open(hold, "wb"):
             try:
@@ -62,18 +62,18 @@ class DeviceCloser:
 
 
 def _close_later(wait: int, fds: list[int]) -> None:
-    """In a process of its own: close them when the supervisor has closed its copies."""
+    """Wait until the supervisor has closed its copies, then close the devices."""
     os.read(wait, 1)
     close_devices(fds)
 
 
 def close_devices(fds: Iterable[int]) -> None:
-    """Close what may be the last copies.
+    """Close what may be the last descriptors of devices.
 
-    A TUN device that persists is left to the end of its network namespace, which the kernel's own threads see to, many
-    at a time; else each would hold up whoever sets up a network on this machine.
+    A persistent TUN device is destroyed with its network namespace, in batches, by a kernel thread. Otherwise each
+    close would block all network configuration on this host.
     """
     for fd in fds:
-        with suppress(OSError):  # another kind of device
+        with suppress(OSError):  # not a TUN device
             fcntl.ioctl(fd, _TUNSETPERSIST, 1)
         os.close(fd)

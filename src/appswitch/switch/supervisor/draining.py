@@ -1,4 +1,4 @@
-"""Requests to drain, undrain and stop (model.draining). All that they change is in the table, and outlives us."""
+"""Handles `drain`, `undrain` and `stop` (model.draining). The state is in the table, so it survives a restart."""
 
 from __future__ import annotations
 
@@ -23,8 +23,8 @@ from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import stopping
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
@@ -34,18 +34,18 @@ _MAX_REMEMBERED = 1000
 
 
 class Draining:
-    """`view` shows the supervisor's state. `save_host` makes the host's drain survive a reboot."""
+    """Handles drain requests. `view` returns the supervisor's state, and `save_host` persists the host's drain."""
 
-    def __init__(self, context: Context, view: Callable[[], View], save_host: Callable[[], None]) -> None:
+    def __init__(self, context: SupervisorContext, view: Callable[[], View], save_host: Callable[[], None]) -> None:
         self._context, self._view, self._save_host = context, view, save_host
-        #: Programs that a process of `stopping` attends to.
-        self._attended: set[int] = set()
+        #: The programs for which a `stopping` process is running.
+        self._stopping: set[int] = set()
         self.stopped: list[int] = []
 
-    def handle(self, client: Client, drain: Drain) -> None:
-        """The result lists the programs that were meant, as they are now. SwitchError.
+    def handle(self, client: ControlConnection, drain: Drain) -> None:
+        """Apply the request, and reply with the new state of the selected programs. Raises SwitchError if it fails.
 
-        With `list_skipped` it also has a row {"skipped": why} for each one that belongs to another user.
+        With `list_skipped`, the reply has a row {"skipped": reason} for each program of another user.
         """
         context = self._context
         request = DrainRequest(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
@@ -55,7 +55,7 @@ class Draining:
             if request.name:
                 with closing(Table(context.run_dir.table, readonly=True)) as table:
                     request = request._replace(name=short_names.full_name(table, request.name))
-            entries, skipped = self._chosen(request, None if client.uid in (0, os.geteuid()) else client.uid)
+            entries, skipped = self._select(request, None if client.uid in (0, os.geteuid()) else client.uid)
             with closing(Table(context.run_dir.table)) as table:
                 if request.action != draining.SHOW:
                     _mark(table, request, entries)
@@ -67,8 +67,8 @@ class Draining:
             raise SwitchError(f"the switch cannot record it ({error}): free space in {context.run_dir}") from None
         if request.is_for_host:
             self._save_host()
-        if any(row["waiting"] and row["program"] not in self._attended for row in result):
-            self.attend()
+        if any(row["waiting"] and row["program"] not in self._stopping for row in result):
+            self.start_stopping()
         if drain.list_skipped:
             result += [{"skipped": why} for why in skipped]
         context.control.reply(client, {"ok": True, "result": result})
@@ -80,40 +80,44 @@ class Draining:
         elif action == draining.UNDRAIN:
             self.stopped = [number for number in self.stopped if number not in numbers]
 
-    def _chosen(self, request: DrainRequest, uid: int | None) -> tuple[list[ProgramEntry], list[str]]:
+    def _select(self, request: DrainRequest, uid: int | None) -> tuple[list[ProgramEntry], list[str]]:
         registry = self._context.registry
-        meant = {
+        matching = {
             entry.number: entry.identity
             for entry in registry.attached()
-            if not request.is_for_host and request.selects(entry.number, entry.identity) and _has(entry, request.pid)
+            if not request.is_for_host
+            and request.selects(entry.number, entry.identity)
+            and _contains_process(entry, request.pid)
         }
-        own = draining.permitted(request, meant, uid)
-        skipped = [draining.not_permitted_message(request, meant[number]) for number in sorted(meant.keys() - own)]
+        own = draining.permitted(request, matching, uid)
+        skipped = [
+            draining.not_permitted_message(request, matching[number]) for number in sorted(matching.keys() - own)
+        ]
         return [registry.entries[number] for number in own], skipped
 
-    def attend(self) -> None:
-        """Start a process for the programs that are stopped and have none, also after another supervisor."""
+    def start_stopping(self) -> None:
+        """Start a `stopping` process for the programs that are being stopped and do not have one."""
         context, view = self._context, self._view()
         with closing(Table(context.run_dir.table, readonly=True)) as table:
-            entries = [one for one in view.entries if one.number not in self._attended and stopping.pending(table, one)]
+            entries = [one for one in view.entries if one.number not in self._stopping and stopping.pending(table, one)]
         if not entries:
             return
         keep = [fd for entry in view.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]
-        numbers, work = {entry.number for entry in entries}, partial(stopping.attend, view, entries)
+        numbers, work = {entry.number for entry in entries}, partial(stopping.run, view, entries)
         try:
             context.forks.spawn("appswitch-stop", work, keep, signal.SIGTERM, partial(self._on_exit, numbers))
-        except OSError as error:  # tried again when `stop` asks how far it is
+        except OSError as error:  # retried when `stop` polls for progress
             log.error("no process can be started to stop programs: %s", error)
             return
-        self._attended |= numbers
+        self._stopping |= numbers
 
     def _on_exit(self, numbers: set[int], status: Exit) -> None:
-        self._attended -= numbers
-        if status.code in (0, -signal.SIGKILL):  # else it has failed, and would again
-            self.attend()
+        self._stopping -= numbers
+        if status.code in (0, -signal.SIGKILL):  # after any other exit it would fail again
+            self.start_stopping()
 
 
-def _has(entry: ProgramEntry, pid: int | None) -> bool:
+def _contains_process(entry: ProgramEntry, pid: int | None) -> bool:
     try:
         return pid is None or program_cgroup.namespace_of(pid) == namespace.of_socket(entry.diags.queries)
     except OSError:
@@ -121,7 +125,7 @@ def _has(entry: ProgramEntry, pid: int | None) -> bool:
 
 
 def _mark(table: Table, request: DrainRequest, entries: list[ProgramEntry]) -> None:
-    if request.action == draining.DRAIN:  # it must not call a stop off
+    if request.action == draining.DRAIN:  # a drain must not cancel a stop
         entries = [entry for entry in entries if states.DRAIN not in table.marks.of(entry.number)]
     numbers = [states.HOST] if request.is_for_host else [entry.number for entry in entries]
     if numbers:
@@ -131,7 +135,7 @@ def _mark(table: Table, request: DrainRequest, entries: list[ProgramEntry]) -> N
 
 
 def _row(table: Table, entry: ProgramEntry | None) -> wire.Message:
-    """None: the host."""
+    """Return the reply's row for a program, or for the host if `entry` is None."""
     mark = states.most_severe(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
     return {
         "program": entry and entry.number,

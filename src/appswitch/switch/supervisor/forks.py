@@ -1,7 +1,7 @@
-"""Forking and reaping the supervisor's processes.
+"""Forks and reaps the supervisor's child processes.
 
-A process just forked has copies of all descriptors of the supervisor's, until it has closed them: so long a port stays
-taken that a program has given up.
+A new child holds copies of all the supervisor's descriptors until it closes them, and until then a port that a program
+has closed stays bound. `after_children_closed` waits for that.
 """
 
 from __future__ import annotations
@@ -18,20 +18,20 @@ from appswitch.switch.loop import SupervisorLoop
 OnExit = Callable[[processes.Exit], object]
 
 
-class Process(NamedTuple):
-    """`pidfd` is valid until the process's `on_exit` has returned."""
+class ForkedProcess(NamedTuple):
+    """A forked process. `pidfd` is valid until its `on_exit` has returned."""
 
     pid: int
     pidfd: int
 
 
 class Forks:
-    """`forget` makes a forked process let go of the supervisor's descriptors without closing them: `processes.fork`."""
+    """Forks processes. In each, `detach` releases the supervisor's descriptors without closing them."""
 
-    def __init__(self, loop: SupervisorLoop, forget: Callable[[], None]) -> None:
-        self._loop, self._forget = loop, forget
-        #: Of processes that have not closed their copies yet: what becomes readable then.
-        self._young: set[int] = set()
+    def __init__(self, loop: SupervisorLoop, detach: Callable[[], None]) -> None:
+        self._loop, self._detach = loop, detach
+        #: One pipe for each child that has not closed its copies yet. It becomes readable when the child has.
+        self._closing: set[int] = set()
         self._waiting: list[tuple[set[int], Callable[[], None]]] = []
 
     def spawn(
@@ -39,12 +39,12 @@ class Forks:
         name: str,
         body: Callable[[], object],
         keep: Iterable[int],
-        orphaned: signal.Signals | None = None,
+        death_signal: signal.Signals | None = None,
         on_exit: OnExit = lambda _: None,
-    ) -> Process:
+    ) -> ForkedProcess:
         """Fork a process, and reap it when it exits. Raises OSError."""
-        pid = self.fork(name, body, keep, orphaned)
-        process = Process(pid, os.pidfd_open(pid))
+        pid = self.fork(name, body, keep, death_signal)
+        process = ForkedProcess(pid, os.pidfd_open(pid))
         self.watch(process.pidfd, on_exit)
         return process
 
@@ -60,35 +60,35 @@ class Forks:
         self._loop.watch(pidfd, select.EPOLLIN, reap)
 
     def fork(
-        self, name: str, body: Callable[[], object], keep: Iterable[int], orphaned: signal.Signals | None = None
+        self, name: str, body: Callable[[], object], keep: Iterable[int], death_signal: signal.Signals | None = None
     ) -> int:
-        """As `processes.fork`. The process is not reaped without `watch`."""
+        """Fork as `processes.fork` does. The process is only reaped if `watch` is called."""
         read, write = os.pipe()
         try:
-            pid = processes.fork(name, body, keep, self._forget, orphaned, close_last=write)
+            pid = processes.fork(name, body, keep, self._detach, death_signal, close_last=write)
         except OSError:
             os.close(read)
             raise
         finally:
             os.close(write)
-        self._young.add(read)
-        self._loop.watch(read, select.EPOLLIN, lambda _: self._grown(read))
+        self._closing.add(read)
+        self._loop.watch(read, select.EPOLLIN, lambda _: self._on_closed(read))
         return pid
 
-    def when_closed(self, then: Callable[[], None]) -> None:
-        """Call when no process forked until now has copies that it should not: at once, as a rule."""
-        if self._young:
-            self._waiting.append((set(self._young), then))
+    def after_children_closed(self, then: Callable[[], None]) -> None:
+        """Call `then` when all children forked so far have closed their copies. That is usually at once."""
+        if self._closing:
+            self._waiting.append((set(self._closing), then))
         else:
             then()
 
-    def _grown(self, read: int) -> None:
-        self._young.discard(read)
+    def _on_closed(self, read: int) -> None:
+        self._closing.discard(read)
         self._loop.close_later([read])
         waiting, self._waiting = self._waiting, []
-        for young, then in waiting:
-            young.discard(read)
-            if young:
-                self._waiting.append((young, then))
+        for closing, then in waiting:
+            closing.discard(read)
+            if closing:
+                self._waiting.append((closing, then))
             else:
                 then()

@@ -1,4 +1,4 @@
-"""The supervisor's part in a gateway: copies of its ports, and the gateways before it that still carry connections."""
+"""The supervisor's side of the gateway process: stores its ports, and tracks former gateways that are draining."""
 
 from __future__ import annotations
 
@@ -10,19 +10,19 @@ from appswitch.channel import messages
 from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 
 _PORT, _FORMER = "gateway/port/", "gateway/former/"
 _QUEUE = "gateway/queue"
 
 
 class GatewayLink:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: SupervisorContext) -> None:
         self._loop, self._keeper, self._children = context.loop, context.keeper, context.children
         self._child = context.roles.gateway
 
     def start(self, *, has_roles: bool) -> None:
-        """Without a role, the process starts when a worker first has a connection for it to splice."""
+        """Start the gateway now if the host has a gateway role, or else when a worker first needs a splice."""
         if has_roles:
             self._children.start(self._child)
         else:
@@ -34,17 +34,17 @@ class GatewayLink:
             self._children.start(self._child)
 
     def _queue(self) -> list[int]:
-        """The workers' end and the gateway's. What is queued between them survives a restart of either."""
+        """Return the workers' and the gateway's end of the splice queue, which survives a restart of either."""
         if _QUEUE not in self._keeper.kept:
             pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
             self._keeper.put(_QUEUE, {}, [end.detach() for end in pair])
         return self._keeper.kept[_QUEUE].fds
 
-    def greet_worker(self, worker: Child) -> None:
-        self._children.tell(worker, 0, messages.SpliceQueue(self._queue()[0]))
+    def on_worker_start(self, worker: Child) -> None:
+        self._children.send(worker, 0, messages.SpliceQueue(self._queue()[0]))
 
     def resume(self) -> None:
-        """The gateway of the supervisor before this one is not waited for, as its other children are."""
+        """Let the previous supervisor's gateway finish its connections, instead of waiting for its exit."""
         key = f"child/{self._child.role}"
         if (item := self._keeper.kept.get(key)) is not None:
             self._keeper.put(f"{_FORMER}{item.document['pid']}", {}, item.fds[:1])
@@ -53,21 +53,21 @@ class GatewayLink:
         for pid, item in with_prefix(self._keeper.kept, _FORMER).items():
             self._loop.watch(item.fds[0], select.EPOLLIN, partial(self._drop, _FORMER + pid))
 
-    def former(self) -> list[int]:
-        """Their process ids."""
+    def former_pids(self) -> list[int]:
+        """Return the process IDs of the former gateways."""
         return [int(pid) for pid in with_prefix(self._keeper.kept, _FORMER)]
 
-    def end_former(self) -> None:
+    def kill_former(self) -> None:
         for item in with_prefix(self._keeper.kept, _FORMER).values():
             kill(item.fds[0])
 
-    def greet(self) -> None:
-        self._children.tell(self._child, 0, messages.SpliceQueue(self._queue()[1]))
+    def on_gateway_start(self) -> None:
+        self._children.send(self._child, 0, messages.SpliceQueue(self._queue()[1]))
         for key, item in with_prefix(self._keeper.kept, _PORT).items():
-            self._children.tell(self._child, 0, messages.Keep(key, item.fds))
-        self._children.tell(self._child, 0, messages.StartGateway())
+            self._children.send(self._child, 0, messages.Keep(key, item.fds))
+        self._children.send(self._child, 0, messages.StartGateway())
 
-    def heard(self, message: messages.Keep | messages.Forget) -> None:
+    def on_message(self, message: messages.Keep | messages.Forget) -> None:
         self._drop(_PORT + message.key)
         if isinstance(message, messages.Keep) and message.fds:
             self._keeper.put(_PORT + message.key, {}, message.fds)

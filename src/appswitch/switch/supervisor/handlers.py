@@ -20,8 +20,8 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor import containers, settings_request
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.cluster import Cluster
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.switch.supervisor.draining import Draining
 from appswitch.switch.supervisor.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.node_agent import NodeAgent
@@ -33,11 +33,11 @@ from appswitch.switch.supervisor.upgrade import Upgrader
 from appswitch.table.store import Table
 
 R = TypeVar("R", bound=ControlRequest)
-HandlerTable = dict[type[ControlRequest], Callable[[Client, Any], None]]
+HandlerTable = dict[type[ControlRequest], Callable[[ControlConnection, Any], None]]
 
 
 def handler_table(
-    context: Context,
+    context: SupervisorContext,
     view: Callable[[], View],
     *,
     api: ApiSockets,
@@ -47,13 +47,13 @@ def handler_table(
     policy: PolicyUpdates,
     programs: Programs,
     shutdown: Shutdown,
-    memory: str,
+    membership_path: str,
 ) -> HandlerTable:
-    """`view` returns a snapshot of the supervisor's state. `memory` is the path of the membership file."""
+    """Build the table. `view` returns a snapshot of the supervisor's state."""
     handlers: HandlerTable = {}
     launches, processes = LaunchRequests(context, programs), QueryProcesses(context.control, view, context.forks)
 
-    def on(kind: type[R], handler: Callable[[Client, R], None]) -> None:
+    def on(kind: type[R], handler: Callable[[ControlConnection, R], None]) -> None:
         handlers[kind] = handler
 
     def forked(kind: type[R], answer: Callable[[View, R], object]) -> None:
@@ -88,7 +88,7 @@ def handler_table(
 
     # These may be slow, so each runs in a process of its own, and returns its result.
     forked(requests.ManagePolicy, policy.answer)
-    forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, memory))
+    forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, membership_path))
     listing(requests.GetStatus, queries.status)
     listing(requests.ListServices, queries.services)
     listing(requests.ListMembers, queries.members)
@@ -115,12 +115,12 @@ def _read_table(answer: Callable[[View, Table, R], object], view: View, request:
         return answer(view, table, request)
 
 
-def _send_capabilities(context: Context, client: Client, _: requests.GetCapabilities) -> None:
+def _send_capabilities(context: SupervisorContext, client: ControlConnection, _: requests.GetCapabilities) -> None:
     result = {"version": __version__, "capabilities": capabilities.CURRENT}
     context.control.reply(client, {"ok": True, "result": result})
 
 
-def _trust_status(view: View, memory: str) -> object:
+def _trust_status(view: View, membership_path: str) -> object:
     from appswitch.switch.router.secure import status  # imported in the query's process, because it loads X.509
 
-    return status.status(view.run_dir, memory, view.cluster)
+    return status.status(view.run_dir, membership_path, view.cluster)

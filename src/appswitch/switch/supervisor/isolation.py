@@ -1,4 +1,4 @@
-"""Programs that held a worker up are served by others from then on, which serve nobody but such programs."""
+"""Moves a program that has stalled a worker to a dedicated ("fenced") worker, so that it cannot stall others again."""
 
 from __future__ import annotations
 
@@ -13,91 +13,90 @@ from appswitch.switch.supervisor.children import Children
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Within so many seconds so many programs of a user may hold workers up, before the user's new ones begin fenced.
-WITHIN, STRIKES = 600.0, 3
-#: So many workers for fenced programs of one user, and in all; what is more shares them.
-OF_USER, IN_ALL = 4, 16
+#: After this many stalls by one user's programs within this many seconds, that user's new programs start fenced.
+STRIKE_WINDOW, MAX_STRIKES = 600.0, 3
+#: The maximum number of fenced workers for one user, and in total. Further programs share them.
+MAX_FENCED_PER_USER, MAX_FENCED = 4, 16
 
 
 class Strikes:
-    """How often a user's programs held workers up."""
+    """Counts the recent stalls that each user's programs have caused."""
 
     def __init__(self) -> None:
         self._times: dict[int, list[float]] = {}
 
     def add(self, uid: int, now: float) -> None:
-        recent = [moment for moment in self._times.get(uid, ()) if moment > now - WITHIN]
-        self._times[uid] = [*recent, now][-STRIKES:]
+        recent = [moment for moment in self._times.get(uid, ()) if moment > now - STRIKE_WINDOW]
+        self._times[uid] = [*recent, now][-MAX_STRIKES:]
 
-    def out(self, uid: int, now: float) -> bool:
-        """Has this user had as many as there may be?"""
+    def exceeded(self, uid: int, now: float) -> bool:
+        """Return whether the user has reached the limit."""
         times = self._times.get(uid, [])
-        return len(times) == STRIKES and times[0] > now - WITHIN
+        return len(times) == MAX_STRIKES and times[0] > now - STRIKE_WINDOW
 
 
 class Isolation:
-    """`make` gives a new worker for fenced programs, appended to `workers`; the first `shared` are everybody's."""
+    """Assigns fenced workers. `add_worker` appends one to `workers`, which initially holds only the shared ones."""
 
-    def __init__(self, workers: list[Child], make: Callable[[], None], registry: Registry, children: Children) -> None:
-        self._workers, self._shared = workers, len(workers)
-        self._make, self._registry, self._children = make, registry, children
+    def __init__(
+        self, workers: list[Child], add_worker: Callable[[], None], registry: Registry, children: Children
+    ) -> None:
+        self._workers, self._shared_count = workers, len(workers)
+        self._make, self._registry, self._children = add_worker, registry, children
         self._strikes = Strikes()
 
     def resume(self) -> None:
-        """Make the workers that programs of a supervisor before this one have."""
+        """Recreate the fenced workers of the previous supervisor."""
         while any(entry.worker >= len(self._workers) for entry in self._registry.attached()):
             self._make()
 
-    def shared(self, child: Child) -> bool:
-        """Does it serve everybody?"""
-        return child in self._workers[: self._shared]
+    def is_shared(self, child: Child) -> bool:
+        """Return whether this worker serves all programs."""
+        return child in self._workers[: self._shared_count]
 
-    def held_up(self, child: Child, number: int, how: str) -> int | None:
-        """A worker is being ended because a program (0: not known which) does not let it go on.
-
-        Returns the worker that is to serve this program from now on; None when there is no such program.
-        """
+    def on_stall(self, child: Child, number: int, cause: str) -> int | None:
+        """Record that a program (0 if unknown) has stalled a worker, and return the index of its new worker, if any."""
         entry = self._registry.entries.get(number)
         if entry is None or not entry.attached:
             log.error("%s is stalled, and was killed", child.role)
             return None
-        who = entry.identity
+        identity = entry.identity
         log.error(
             "%s is stalled by program %d (%s, pid %d, user %d): %s. Other programs continue with a new worker; "
 "this program gets its own",
-            child.role, number, who.label, entry.pid, who.uid, how,
+            child.role, number, identity.label, entry.pid, identity.uid, cause,
         )  # fmt: skip
-        self._strikes.add(who.uid, time.monotonic())
-        entry.fenced = f"held {child.role} up: {how}"
-        return self._place(who.uid)
+        self._strikes.add(identity.uid, time.monotonic())
+        entry.fenced = f"held {child.role} up: {cause}"
+        return self._choose_worker(identity.uid)
 
     def worker_for(self, uid: int) -> int | None:
-        """Where a new program of this user is served; None: where everybody's are."""
-        if not self._strikes.out(uid, time.monotonic()):
+        """Return the fenced worker for a new program of this user, or None if it may use a shared one."""
+        if not self._strikes.exceeded(uid, time.monotonic()):
             return None
-        place = self._place(uid)
-        if not self._workers[place].alive:
-            self._children.start(self._workers[place])
-        return place
+        index = self._choose_worker(uid)
+        if not self._workers[index].alive:
+            self._children.start(self._workers[index])
+        return index
 
-    def wanted(self, child: Child) -> bool:
-        """Has it anything to do?"""
-        return self.shared(child) or bool(self._registry.programs_of(self._workers.index(child)))
+    def is_needed(self, child: Child) -> bool:
+        """Return whether this worker must be running."""
+        return self.is_shared(child) or bool(self._registry.programs_of(self._workers.index(child)))
 
-    def left(self, entry: ProgramEntry) -> None:
-        """A program has ended: its worker may have been the last to need it."""
+    def on_program_exit(self, entry: ProgramEntry) -> None:
+        """Stop a fenced worker whose last program has exited."""
         child = self._workers[entry.worker]
-        if not self.wanted(child) and child.alive:
+        if not self.is_needed(child) and child.alive:
             self._children.dismiss(child)
 
-    def _place(self, uid: int) -> int:
-        """A worker that serves nobody yet, if the user may have one more; else the one that serves fewest."""
-        fenced = [entry for entry in self._registry.attached() if entry.worker >= self._shared]
+    def _choose_worker(self, uid: int) -> int:
+        """Return an unused worker if the user may have one more, or else the one with the fewest programs."""
+        fenced = [entry for entry in self._registry.attached() if entry.worker >= self._shared_count]
         loads = Counter(entry.worker for entry in fenced)
-        users = {entry.worker for entry in fenced if entry.identity.uid == uid}
-        free = [place for place in range(self._shared, len(self._workers)) if not loads[place]]
-        if len(users) < OF_USER and (free or len(loads) < IN_ALL):
+        own_workers = {entry.worker for entry in fenced if entry.identity.uid == uid}
+        free = [index for index in range(self._shared_count, len(self._workers)) if not loads[index]]
+        if len(own_workers) < MAX_FENCED_PER_USER and (free or len(loads) < MAX_FENCED):
             if not free:
                 self._make()
             return free[0] if free else len(self._workers) - 1
-        return min(users or loads, key=lambda place: loads[place])
+        return min(own_workers or loads, key=lambda index: loads[index])

@@ -46,35 +46,35 @@ OnUpgraded = Callable[[str | None], None]
 
 
 class KeeperLink:
-    """Stores state in the keeper, and restarts or upgrades it. `keep` runs a keeper in a forked process."""
+    """Stores state in the keeper, and restarts or upgrades it. `run_keeper` runs a keeper in a forked process."""
 
     def __init__(
         self,
         loop: SupervisorLoop,
         kept: FdStore,
-        line: ProcessLink,
-        keep: Callable[[FdStore, ProcessLink], None],
+        link: ProcessLink,
+        run_keeper: Callable[[FdStore, ProcessLink], None],
         forks: Forks,
     ) -> None:
-        self._loop, self._keep, self._forks = loop, keep, forks
+        self._loop, self._keeper_main, self._forks = loop, run_keeper, forks
         self.kept = kept
-        self._line: ProcessLink | None = None
+        self._link: ProcessLink | None = None
         self._dropping: dict[str, list[Callable[[], None]]] = {}
         self._backoff = RestartBackoff(ready_at=time.monotonic())
         self._was_executed = False
         self._upgrade: tuple[messages.Upgrade, OnUpgraded] | None = None
         self._start_timeout = Timer(loop, self._kill)
         self._reply_timeout = Timer(loop, self._on_reply_timeout)
-        self._adopt(line)
+        self._adopt(link)
 
     @property
     def pid(self) -> int:
         """The keeper's process ID, or 0 while no keeper is ready."""
-        return self._line.pid if self._line is not None and not self.is_starting else 0
+        return self._link.pid if self._link is not None and not self.is_starting else 0
 
     @property
     def is_starting(self) -> bool:
-        return self._line is not None and self._backoff.ready_at is None
+        return self._link is not None and self._backoff.ready_at is None
 
     @property
     def restarts(self) -> int:
@@ -94,18 +94,18 @@ class KeeperLink:
     def put(self, key: str, document: dict[str, Any], fds: Iterable[int] = ()) -> None:
         """Store a document and copies of descriptors. The caller closes its own, after `drop` or another `put`."""
         item = self.kept[key] = StoredItem(document, list(fds))
-        self.tell(messages.Put(key, document, item.fds))
+        self.send(messages.Put(key, document, item.fds))
 
     def drop(self, key: str, then: Callable[[], None] | None = None) -> None:
         """Remove an item, and call `then` when the keeper's copies are closed."""
         self.kept.pop(key, None)
-        if then is not None and self._line is not None:
+        if then is not None and self._link is not None:
             self._dropping.setdefault(key, []).append(then)
             if not self._reply_timeout.pending:
                 self._reply_timeout.start(_REPLY_TIMEOUT)
         elif then is not None:
             then()
-        self.tell(messages.Drop(key, answer=then is not None))
+        self.send(messages.Drop(key, answer=then is not None))
 
     def sync(self, then: Callable[[], None]) -> None:
         """Call `then` when the keeper has read all messages so far, or has died and is about to be replaced."""
@@ -114,25 +114,25 @@ class KeeperLink:
     def upgrade(self, python: str, path: str, then: OnUpgraded) -> None:
         """Have the keeper execute that of the AppSwitch at `path`, and call `then` with the outcome."""
         self._upgrade = messages.Upgrade(python, path), then
-        if self._line is None:
+        if self._link is None:
             self._finish_upgrade("its keeper has just died: try again")
         elif not self.is_starting:  # otherwise the two keepers' `Upgraded` could not be told apart
             self._send_upgrade()
 
     def abandon(self) -> None:
         """Release the socket without closing it, in a forked process."""
-        if self._line is not None:
-            self._line.sock.detach()
+        if self._link is not None:
+            self._link.sock.detach()
 
-    def tell(self, message: Message) -> None:
+    def send(self, message: Message) -> None:
         """Send a message to the keeper, which is replaced if that fails."""
-        if self._line is not None and not keeper.send(self._line, message):
+        if self._link is not None and not keeper.send(self._link, message):
             self._kill()
 
     def _send_upgrade(self) -> None:
         if self._upgrade is not None:
             self._start_timeout.start(_START_TIMEOUT)
-            self.tell(self._upgrade[0])
+            self.send(self._upgrade[0])
 
     def _finish_upgrade(self, error: str | None) -> None:
         if self._upgrade is not None:
@@ -145,26 +145,26 @@ class KeeperLink:
             self._kill()
 
     def _kill(self) -> None:
-        if self._line is not None:
-            kill(self._line.pidfd)
+        if self._link is not None:
+            kill(self._link.pidfd)
 
-    def _adopt(self, line: ProcessLink) -> None:
-        self._line = line
-        line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _SEND_TIMEOUT)
-        line.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
-        self._loop.watch(line.sock.fileno(), select.EPOLLIN, partial(self._on_readable, line))
-        self._forks.watch(line.pidfd, partial(self._on_exit, line))
+    def _adopt(self, link: ProcessLink) -> None:
+        self._link = link
+        link.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, _SEND_TIMEOUT)
+        link.sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, _SEND_BUFFER)
+        self._loop.watch(link.sock.fileno(), select.EPOLLIN, partial(self._on_readable, link))
+        self._forks.watch(link.pidfd, partial(self._on_exit, link))
 
-    def _on_readable(self, line: ProcessLink, _: int) -> None:
-        if not self._receive(line):
-            self._loop.forget(line.sock.fileno())
+    def _on_readable(self, link: ProcessLink, _: int) -> None:
+        if not self._receive(link):
+            self._loop.forget(link.sock.fileno())
             self._kill()
 
-    def _receive(self, line: ProcessLink) -> bool:
+    def _receive(self, link: ProcessLink) -> bool:
         """Handle the keeper's pending messages. Returns False if it has closed its socket."""
         while True:
             try:
-                message = codec.receive(line.sock, socket.MSG_DONTWAIT)
+                message = codec.receive(link.sock, socket.MSG_DONTWAIT)
             except BlockingIOError:
                 return True
             except EOFError:
@@ -193,11 +193,11 @@ class KeeperLink:
         if not self._dropping:
             self._reply_timeout.cancel()
 
-    def _on_exit(self, line: ProcessLink, status: Exit) -> None:
-        self._receive(line)
+    def _on_exit(self, link: ProcessLink, status: Exit) -> None:
+        self._receive(link)
         restart = partial(self._start, may_execute=not self.is_starting)
-        self._loop.close_later([line.sock.detach()])
-        self._line = None
+        self._loop.close_later([link.sock.detach()])
+        self._link = None
         self._start_timeout.cancel()
         delay = self._backoff.on_exit(status, time.monotonic())
         log.error("the keeper %s; restarting it", self._backoff.crash_loop(time.monotonic()) or status)
@@ -232,7 +232,7 @@ class KeeperLink:
         self._adopt(ProcessLink(ours, pid, os.pidfd_open(pid)))
         self._start_timeout.start(_START_TIMEOUT)
 
-    def _run_keeper(self, line: ProcessLink) -> None:
+    def _run_keeper(self, link: ProcessLink) -> None:
         if self._was_executed:
-            keeper.execute(sys.executable, installation.PATH, self.kept, line)  # returns only on failure
-        self._keep(self.kept, line)
+            keeper.execute(sys.executable, installation.PATH, self.kept, link)  # returns only on failure
+        self._keeper_main(self.kept, link)

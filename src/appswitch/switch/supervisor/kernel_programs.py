@@ -1,6 +1,6 @@
-"""The supervisor's part in the kernel generator: the hooks of each program's control group, and the compiler process.
+"""The supervisor's side of the kernel generator: attaches BPF hooks to each program's cgroup, and runs the compiler.
 
-Each such program holds descriptors of the same hooks. So they survive whatever it does, and go with the last one.
+Every such program holds descriptors of the same hooks, so they stay loaded until the last program exits.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from appswitch.linux.view import view
 from appswitch.model.identity import Refusal
 from appswitch.model.node import LocalNode
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table import compiled
 from appswitch.table.store import Table
 from appswitch.trap.namespaces import is_in_switch_namespace
 from appswitch.trap.options import DENY, KERNEL
 
-#: A process releases its seccomp filter a moment before it leaves its group. Seconds, and the number of tries.
+#: The first delay in seconds, and the number of tries. A process leaves its cgroup a moment after its seccomp filter.
 _REMOVAL_PAUSE, _REMOVAL_TRIES = 0.01, 10
 
 
@@ -48,7 +48,7 @@ def check(entry: ProgramEntry, client_uid: int) -> None:
 
 
 class KernelPrograms:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: SupervisorContext) -> None:
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._children, self._compiler = context.children, context.roles.compiler
         self._numbers = itertools.count()
@@ -61,7 +61,7 @@ class KernelPrograms:
         return bool(self._hooks())
 
     def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
-        """Put the hooks on a program's group, and add their descriptors to `fds`. Raises SwitchError."""
+        """Attach the hooks to a program's cgroup, and add their descriptors to `fds`. Raises SwitchError on failure."""
         wanted = entry.options.generator == KERNEL
         if [len(fds["cgroup"]), len(fds["fallback"])] != [wanted] * 2 or not all(
             map(program_cgroup.is_group, fds["cgroup"])
@@ -92,37 +92,37 @@ class KernelPrograms:
         elif not self._compiler.alive:
             self._children.start(self._compiler)
 
-    def greet(self, node: LocalNode) -> None:
-        self._children.tell(self._compiler, 0, messages.StartCompiler(self._hooks(), node))
+    def on_compiler_start(self, node: LocalNode) -> None:
+        self._children.send(self._compiler, 0, messages.StartCompiler(self._hooks(), node))
         for number in self._waiting:
-            self._children.tell(self._compiler, 0, messages.Compile(number))
+            self._children.send(self._compiler, 0, messages.Compile(number))
 
     def when_compiled(self, then: Callable[[], object]) -> None:
-        """Call `then` when the maps follow the table as it is now. That is at once if no program uses them."""
+        """Call `then` when the BPF maps match the current table, or at once if no program uses them."""
         if not self.is_wanted():
             then()
             return
         self.start_if_wanted()
         self._waiting[number := next(self._numbers)] = then
-        self._children.tell(self._compiler, 0, messages.Compile(number))
+        self._children.send(self._compiler, 0, messages.Compile(number))
 
     def compiled(self, number: int) -> None:
         self._waiting.pop(number, lambda: None)()
 
-    def left(self, entry: ProgramEntry) -> None:
-        """A program has exited."""
+    def on_program_exit(self, entry: ProgramEntry) -> None:
+        """Remove the cgroup of an exited program, and stop the compiler if no program needs it."""
         for group in entry.fds.pop("cgroup", ()):
             self._remove(group, _REMOVAL_TRIES)
             if self.is_wanted():
                 return
             if self._compiler.alive:
                 self._children.retire(self._compiler)
-            else:  # it was to be restarted
+            else:  # cancel its pending restart
                 self._children.dismiss(self._compiler)
                 self._clean_up()
 
-    def compiler_ended(self) -> bool:
-        """Whether it is to be started again."""
+    def on_compiler_exit(self) -> bool:
+        """Handle the compiler's exit, and return whether to restart it."""
         if not self.is_wanted():
             self._clean_up()
         return self.is_wanted()

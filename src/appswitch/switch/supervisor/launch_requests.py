@@ -19,8 +19,8 @@ from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.switch.supervisor.programs import Programs
 from appswitch.text import command_line, diagnostics
 from appswitch.text.command_line import RUN_DIR, UsageError
@@ -30,19 +30,19 @@ from appswitch.trap.options import KERNEL, PTRACE
 _OPTIONS = (*run_arguments.OPTIONS, RUN_DIR)
 #: These bound the work for one request.
 _MAX_ARGUMENTS, _MAX_TEXT = 1024, 32 << 10
-#: Read with this code, for a checkout may change before a supervisor restarts.
+#: Read at import, because a checkout may change before a supervisor restarts.
 _BUILD_ID = launcher.build_id()
 _MALFORMED = "the launcher's request is malformed or too large"
 
 
 class LaunchRequests:
-    """Each handler may raise SwitchError. The client is then dropped, and its identity with it."""
+    """Handles the launcher's requests. If a handler raises SwitchError, the client and its identity are dropped."""
 
-    def __init__(self, context: Context, programs: Programs) -> None:
+    def __init__(self, context: SupervisorContext, programs: Programs) -> None:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
         self._filter = filter.build()
 
-    def check(self, client: Client, request: CheckLaunch) -> None:
+    def check(self, client: ControlConnection, request: CheckLaunch) -> None:
         registration, command_index = self._parse(request)
         try:
             check_request(registration.message())
@@ -50,10 +50,10 @@ class LaunchRequests:
             raise SwitchError(str(refusal)) from None
         self._reply(client, struct.pack("!I", command_index))
 
-    def describe_veth(self, client: Client, request: DescribeVeth) -> None:
+    def describe_veth(self, client: ControlConnection, request: DescribeVeth) -> None:
         self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, request.namespace_fd))
 
-    def register(self, client: Client, request: Launch) -> None:
+    def register(self, client: ControlConnection, request: Launch) -> None:
         registration, _ = self._parse(request)
         hosts, hostname = _bytes(request.hosts), _text(request.nodename)
         if len(hostname) > 64 or not hostname.isascii():
@@ -79,7 +79,7 @@ class LaunchRequests:
         )
 
     def _parse(self, request: CheckLaunch) -> tuple[RegisterProgram, int]:
-        """Returns the `register` request that `appswitch run` would send, and the index of the command's first word."""
+        """Return the `register` request that `appswitch run` would send, and the index of the command's first word."""
         if features.left_out(features.LAUNCHER) or not _text(request.build).startswith(_BUILD_ID):
             raise SwitchError("this switch does not serve this launcher")
         arguments = _text(request.arguments).split("\0")[:-1]
@@ -104,13 +104,13 @@ class LaunchRequests:
         registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))
         return registration, len(arguments) - len(values.args)
 
-    def _reply(self, client: Client, *parts: bytes) -> None:
+    def _reply(self, client: ControlConnection, *parts: bytes) -> None:
         if not self._control.send(client, wire.encode_parts(*parts)):
             self._control.drop(client)
 
 
 def _bytes(value: str) -> bytes:
-    """The launcher sends each byte as one character."""
+    """Decode a field in which the launcher sends each byte as one character."""
     if len(value) > _MAX_TEXT:
         raise SwitchError(_MALFORMED)
     try:
@@ -120,5 +120,5 @@ def _bytes(value: str) -> bytes:
 
 
 def _text(value: str) -> str:
-    """As Python decodes its own arguments."""
+    """Decode a field as Python decodes its own arguments."""
     return _bytes(value).decode(errors="surrogateescape")

@@ -1,4 +1,4 @@
-"""The membership on disk: what is saved, why a write has failed, and when to retry."""
+"""Saves the cluster membership to disk, and retries after a failed write."""
 
 from __future__ import annotations
 
@@ -33,11 +33,11 @@ class MembershipFile:
         return self._saved is not None and self._saved.ring == member.ring
 
     def restores(self, member: Membership) -> bool:
-        """Whether the next start would bring this member back as it is, even if nothing more can be saved."""
+        """Return whether the next start would restore this membership, even if nothing more can be saved."""
         return self._saved is not None and _essentials(self._saved) == _essentials(member)
 
     def save(self, member: Membership) -> None:
-        """Sets `error` instead of raising."""
+        """Save the membership. A failure sets `error` and schedules a retry."""
         try:
             membership.save(self.path, member)
         except OSError as error:
@@ -56,6 +56,6 @@ class MembershipFile:
 
 
 def _essentials(member: Membership) -> Membership:
-    """Without what gossip and the settings file supply again."""
+    """Return the membership without the parts that gossip and the settings file supply again."""
     options = {name: option for name, option in member.options.items() if not os.path.isabs(option.origin)}
     return replace(member, seeds=(), wear={}, options=options)

@@ -1,7 +1,7 @@
-"""The `kubernetes` request: what the node agent reports, and the lease on it.
+"""Handles the `kubernetes` request, in which the node agent reports Services and pods under a lease.
 
-The first requests of a connection bring the whole state, and later ones the changes. A request with `lease` completes
-a report. When the lease expires, ClusterIPs go by kube-proxy and pods use the pod network; open connections stay.
+A connection first sends the whole state, and then changes. A request with `lease` completes a report. When the lease
+expires, ClusterIPs fall back to kube-proxy and pods to the pod network. Open connections are not affected.
 """
 
 from __future__ import annotations
@@ -18,8 +18,8 @@ from appswitch.model.containers import engine_tags
 from appswitch.model.containers.sandbox import PodFacts
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.routing import cluster_ip
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -28,25 +28,25 @@ _RETRY_INTERVAL = 1.0
 
 
 class NodeAgent:
-    def __init__(self, context: Context, set_pods: Callable[[Mapping[str, PodFacts]], None]) -> None:
+    def __init__(self, context: SupervisorContext, set_pods: Callable[[Mapping[str, PodFacts]], None]) -> None:
         self._control, self._table_path, self._set_pods = context.control, context.run_dir.table, set_pods
         self._lease = Timer(context.loop, self._expire)
-        self._client: Client | None = None
+        self._client: ControlConnection | None = None
         self._pods: dict[str, PodFacts] = {}
         self._pods_changed = False
         #: Entries of an earlier connection that this one has not confirmed.
         self._stale: set[cluster_ip.Address] = set()
 
     def resume(self) -> None:
-        """An earlier supervisor may have left a lease. The agent gets its length to connect again."""
+        """Keep the previous supervisor's lease for its maximum length, so that the agent can reconnect."""
         with closing(Table(self._table_path)) as table:
             pods = table.cluster_ips.leased_pods()
         if pods is not None:
             self._lease.start(cluster_ip.MAX_LEASE)
             self._set_pods(pods)
 
-    def handle(self, client: Client, request: ReportKubernetes) -> None:
-        """Raises SwitchError."""
+    def handle(self, client: ControlConnection, request: ReportKubernetes) -> None:
+        """Apply a report. Raises SwitchError if it is not from root, is invalid, or does not fit into the table."""
         if client.uid != 0 or os.geteuid() != 0:
             raise SwitchError("only root may report Kubernetes' state, and only to root's switch")
         try:
@@ -58,12 +58,12 @@ class NodeAgent:
             self._apply(client, services, pods, request.lease)
         except OSError as error:
             raise SwitchError(f"the table has no room for the report ({error.strerror}): free some space") from None
-        self._control.renew(client)
+        self._control.reset_timeout(client)
         self._control.reply(client, {"ok": True})
 
     def _apply(
         self,
-        client: Client,
+        client: ControlConnection,
         services: Mapping[cluster_ip.Address, cluster_ip.ClusterIp | None],
         pods: Mapping[str, PodFacts | None],
         lease: float,

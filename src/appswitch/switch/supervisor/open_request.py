@@ -15,21 +15,24 @@ from appswitch.model.identity import Refusal
 from appswitch.model.opening import Opening
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.table.store import Table
 
 
 class OpenRequests:
-    """`keep` saves a program for the next supervisor. `end` removes programs whose last process has ended."""
+    """Handles `open`. `save` stores a program in the keeper, and `remove` removes programs that have exited."""
 
     def __init__(
-        self, context: Context, keep: Callable[[ProgramEntry], None], end: Callable[[list[ProgramEntry]], None]
+        self,
+        context: SupervisorContext,
+        save: Callable[[ProgramEntry], None],
+        remove: Callable[[list[ProgramEntry]], None],
     ) -> None:
-        self._context, self._keep, self._end = context, keep, end
+        self._context, self._save, self._remove = context, save, remove
 
-    def handle(self, client: Client, request: OpenPort) -> None:
-        """Raises SwitchError, and then nothing is changed."""
+    def handle(self, client: ControlConnection, request: OpenPort) -> None:
+        """Open the port. Raises SwitchError, and changes nothing, if that is not possible."""
         number, port = request.program, request.port
         entry = self._context.registry.entries.get(number)
         if entry is None or not entry.attached or published_ports.has_exited(entry):
@@ -44,7 +47,7 @@ class OpenRequests:
             self._open(entry, Opening(port, port), client.uid)
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
-        # The port listens already, so a client that is faster than the worker waits in its queue.
+        # The port is already listening, so a client that is faster than the worker waits in its queue.
         self._context.control.reply(client, {"ok": True})
 
     def _open(self, entry: ProgramEntry, wanted: Opening, uid: int) -> None:
@@ -52,9 +55,9 @@ class OpenRequests:
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
         if not set(wanted.places()).isdisjoint(entry.places):
             return
-        rivals = published_ports.conflicting_programs(replace(entry, options=options), entries)
-        if ended := [other for other in rivals if other is not entry and published_ports.has_exited(other)]:
-            self._end(ended)
+        conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
+        if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
+            self._remove(ended)
         before = len(entry.places)
         published_ports.add(entry, wanted.places(), entries, uid)
         try:
@@ -64,6 +67,6 @@ class OpenRequests:
             context.loop.close_later(published_ports.release(entry, entries, keep=before))
             raise Refusal(f"cannot record the port ({error.strerror}): free space in the run directory") from None
         entry.options = options
-        self._keep(entry)
+        self._save(entry)
         added = messages.OpenPorts(entry.number, entry.places[before:], entry.fds["ports"][before:])
-        context.children.tell(context.roles.workers[entry.worker], entry.number, added)
+        context.children.send(context.roles.workers[entry.worker], entry.number, added)

@@ -1,7 +1,7 @@
-"""Withdraws the names and addresses that running programs lose to the policy's owners, and gives them back.
+"""Withdraws the names and addresses that the policy's owner rules take from running programs, and restores them.
 
-A withdrawn claim is in no table, so it gets no DNS answer and does not block the owner. `policy.verdict` denies the
-program's connections.
+A withdrawn claim is not in the table, so it gets no DNS answer and does not block the owner. `policy.verdict` denies
+the program's connections.
 """
 
 from __future__ import annotations
@@ -12,25 +12,25 @@ from contextlib import closing
 
 from appswitch.linux.timers import Timer
 from appswitch.model.identity import Claim
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table import changes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds until a failed update is tried again.
-_RETRY = 1.0
+_RETRY_DELAY = 1.0
 
 
 class Ownership:
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: SupervisorContext) -> None:
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._retry = Timer(self._loop, self._update)
         #: The addresses whose claims in the table are out of date.
         self._stale: set[bytes] = set()
 
     def open(self) -> None:
-        """Call it when the table exists. Raises OSError."""
+        """Start watching the policy. The table must exist. Raises OSError on failure."""
         watcher = changes.Watcher(self._run_dir.table, changes.ACCESS)
 
         def on_change(_events: int) -> None:
@@ -40,11 +40,11 @@ class Ownership:
         self._loop.watch(watcher.fd, select.EPOLLIN, on_change)
 
     def refresh(self, table: Table) -> None:
-        """Judge all claims again, and write those that have changed. Raises OSError."""
-        in_force, claimant = table.policy.owners(), table.policy.claimant
+        """Check all claims against the policy, and write those that have changed. Raises OSError on failure."""
+        owners, claimant = table.policy.owners(), table.policy.claimant
         withdrawn: set[Claim] = set()
-        for claim in self._registry.wanted_claims() if in_force else ():
-            if denial := in_force.refusal(claimant("", claim.uid)._replace(name=claim.name, address=claim.vip)):
+        for claim in self._registry.wanted_claims() if owners else ():
+            if denial := owners.refusal(claimant("", claim.uid)._replace(name=claim.name, address=claim.vip)):
                 withdrawn.add(claim)
                 if claim not in self._registry.withdrawn:
                     log.warning("a running program has lost its claim: %s", denial.rule)
@@ -60,4 +60,4 @@ class Ownership:
                 self.refresh(table)
         except OSError as error:
             log.error("cannot update the programs' claims, will retry: %s", error)
-            self._retry.start(_RETRY)
+            self._retry.start(_RETRY_DELAY)

@@ -1,4 +1,4 @@
-"""The supervisor's part in policy. It has other processes do the work: to read a large document takes seconds."""
+"""Runs policy requests and updates in forked processes, because reading a large policy takes seconds."""
 
 from __future__ import annotations
 
@@ -20,33 +20,35 @@ from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.cluster import Cluster
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table.changes import Watcher
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
 
-#: Seconds between two runs: in a large cluster every host tells of a new version. And after a run that failed.
-_PAUSE, _RETRY = 0.05, 3.0
+#: Seconds between two updates (every host of a large cluster announces each version), and after a failed one.
+_MIN_INTERVAL, _RETRY_DELAY = 0.05, 3.0
 
 
 class PolicyUpdates:
-    """Catches up whenever another host has said something. `memory`: the file that keeps the cluster."""
+    """Updates this host's policy whenever another host publishes a new version or a piece of one."""
 
-    def __init__(self, context: Context, cluster: Cluster, view: Callable[[], View], memory: str) -> None:
+    def __init__(
+        self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View], membership_path: str
+    ) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
-        self._cluster, self._view, self._path = cluster, view, history.path_beside(memory)
-        self._memory = memory
-        self._wanted = self._adopted = False
-        #: The pidfd of the process that is catching up.
+        self._cluster, self._view, self._path = cluster, view, history.path_beside(membership_path)
+        self._membership_path = membership_path
+        self._is_requested = self._adopted = False
+        #: The pidfd of the running update.
         self._running: int | None = None
         self._not_before = 0.0
         self._timer = Timer(self._loop, self._start)
         self._founded: str | None = None
-        cluster.founded = self._on_founded
+        cluster.on_founded = self._on_founded
 
     def open(self) -> None:
-        """Before the router starts."""
+        """Start watching the table. Call this before the router starts."""
         for kind in (exchange.HEAD, exchange.PIECE):
             watcher = Watcher(self._run_dir.table, kind)
             self._loop.watch(watcher.fd, select.EPOLLIN, partial(self._on_change, watcher))
@@ -57,18 +59,18 @@ class PolicyUpdates:
                 self._request()
 
     def close(self) -> None:
-        """End a catch-up that still runs, so that it cannot write into a run directory that is being removed."""
+        """Kill a running update, so that it cannot write into a run directory that is being removed."""
         if self._running is not None:
             kill(self._running)
             reap(self._running)
 
     def restore(self) -> None:
-        """In a new switch. SwitchError when the policy cannot be read: the switch must not run without it."""
+        """Load the saved policy into a new switch. Raises SwitchError if that fails: it must not run without it."""
         with closing(Table(self._run_dir.table)) as table:
             self._store(self._view(), table).restore()
 
     def answer(self, view: View, request: ManagePolicy) -> Any:
-        """In a query's process."""
+        """Answer a policy request. This runs in a query process."""
         with closing(Table(self._run_dir.table)) as table:
             return requests.answer(self._store(view, table), view.caller_uid, request)
 
@@ -77,17 +79,17 @@ class PolicyUpdates:
         self._request()
 
     def _request(self) -> None:
-        self._wanted = True
+        self._is_requested = True
         if self._running is None:
             self._timer.start(self._not_before - time.monotonic())
 
     def _start(self) -> None:
-        self._not_before = time.monotonic() + _RETRY
-        self._timer.start(_RETRY)  # in case the fork fails
+        self._not_before = time.monotonic() + _RETRY_DELAY
+        self._timer.start(_RETRY_DELAY)  # in case the fork fails
         view = self._view()
         keep = [entry.diags.queries for entry in view.entries]
         process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
-        self._wanted, self._adopted, self._running = False, False, process.pidfd
+        self._is_requested, self._adopted, self._running = False, False, process.pidfd
         self._timer.cancel()
 
     def _run(self, view: View) -> None:
@@ -97,16 +99,16 @@ class PolicyUpdates:
                     raise SystemExit(1)
             except (SwitchError, OSError) as error:
                 log.error("cannot update the policy of this host: %s", error)
-                raise SystemExit(isinstance(error, OSError)) from None  # only that may pass by itself
+                raise SystemExit(isinstance(error, OSError)) from None  # only an OSError is worth a retry
 
     def _store(self, view: View, table: Table) -> Store:
         label = self._cluster.membership.label if self._cluster.membership else ""
-        return Store(view, table, self._path, label, label == self._founded, self._memory)
+        return Store(view, table, self._path, label, label == self._founded, self._membership_path)
 
     def _on_exit(self, status: Exit) -> None:
-        self._running, self._not_before = None, time.monotonic() + _PAUSE
-        if self._wanted or status.code:
-            self._timer.start(_PAUSE if self._wanted else _RETRY)
+        self._running, self._not_before = None, time.monotonic() + _MIN_INTERVAL
+        if self._is_requested or status.code:
+            self._timer.start(_MIN_INTERVAL if self._is_requested else _RETRY_DELAY)
 
     def _on_change(self, watcher: Watcher, _: int) -> None:
         watcher.clear()

@@ -1,4 +1,4 @@
-"""Queries, each answered by a process of its own: it may be slow, and wait for a slow client, without harm."""
+"""Answers each query in a forked process, so that a slow query or a slow client cannot block the supervisor."""
 
 from __future__ import annotations
 
@@ -17,32 +17,32 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
-from appswitch.switch.supervisor.control import PATIENCE, Client, Control
+from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlConnection, ControlServer
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.text.documents import indented
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Answered at a time, the others wait: in all; for users but root and the switch's own together; for one of them. Who
-#: does not read a long answer holds a place for `PATIENCE` seconds.
-_AT_ONCE, _OF_OTHERS, _OF_USER = 8, 6, 2
+#: Concurrent queries: in total, for all users but root and the owner together, and for each of those. More are queued.
+#: A client that does not read its reply holds a slot for `CLIENT_TIMEOUT` seconds.
+_MAX_QUERIES, _MAX_OF_OTHER_USERS, _MAX_PER_USER = 8, 6, 2
 
 Answer = Callable[[View], object]
 
 
 class QueryProcesses:
-    """`view` shows the supervisor's state."""
+    """Forks and limits query processes. `view` returns a snapshot of the supervisor's state."""
 
-    def __init__(self, control: Control, view: Callable[[], View], forks: Forks) -> None:
+    def __init__(self, control: ControlServer, view: Callable[[], View], forks: Forks) -> None:
         self._control, self._view, self._forks = control, view, forks
         self._uid = os.geteuid()
         self._running: Counter[int] = Counter()
-        self._queued: deque[tuple[Client, ControlRequest, Answer]] = deque()
+        self._queued: deque[tuple[ControlConnection, ControlRequest, Answer]] = deque()
 
-    def ask(self, client: Client, request: ControlRequest, answer: Answer) -> None:
-        """See to the answer; SwitchError when no process can be had for it."""
+    def ask(self, client: ControlConnection, request: ControlRequest, answer: Answer) -> None:
+        """Start or queue a query. Raises SwitchError if the fork fails."""
         client.busy = True
-        if not self._admits(client.uid):
+        if not self._has_slot(client.uid):
             self._queued.append((client, request, answer))
             return
         view, fd = replace(self._view(), asker=client.uid), client.sock.fileno()
@@ -56,13 +56,13 @@ class QueryProcesses:
         self._control.drop(client)
         self._running[client.uid] += 1
 
-    def _admits(self, uid: int) -> bool:
+    def _has_slot(self, uid: int) -> bool:
         running = self._running
-        if running.total() >= _AT_ONCE:
+        if running.total() >= _MAX_QUERIES:
             return False
-        ours = (0, self._uid)
-        others = sum(count for user, count in running.items() if user not in ours)
-        return uid in ours or (others < _OF_OTHERS and running[uid] < _OF_USER)
+        privileged = (0, self._uid)
+        others = sum(count for user, count in running.items() if user not in privileged)
+        return uid in privileged or (others < _MAX_OF_OTHER_USERS and running[uid] < _MAX_PER_USER)
 
     def _on_answered(self, uid: int, _: Exit) -> None:
         self._running[uid] -= 1
@@ -72,21 +72,21 @@ class QueryProcesses:
         for client, request, answer in queued:
             if client in self._control:
                 try:
-                    self.ask(client, request, answer)  # or back into the queue
+                    self.ask(client, request, answer)  # may queue it again
                 except SwitchError as error:
                     self._control.refuse(client, str(error))
 
 
 def _answer(fd: int, view: View, request: ControlRequest, answer: Answer) -> None:
-    """In a process of its own: work out the answer and send it."""
-    gc.disable()  # it ends soon, and each of a hundred thousand rows would be looked at again and again
+    """Compute the answer and send it. This runs in the forked process."""
+    gc.disable()  # the process exits soon, and collections would rescan a hundred thousand rows
     with socket.socket(fileno=fd) as sock:
         data = _reply(view, request, answer)
-        sock.settimeout(PATIENCE)
+        sock.settimeout(CLIENT_TIMEOUT)
         try:
             sock.sendall(data, socket.MSG_NOSIGNAL)
         except OSError:
-            pass  # the client has gone, or does not read
+            pass  # the client has disconnected, or does not read
 
 
 def _reply(view: View, request: ControlRequest, answer: Answer) -> bytes:

@@ -1,4 +1,4 @@
-"""What the supervisor's children become: workers, the relay, the router, the gateway and the compiler."""
+"""The entry points of the supervisor's children: workers, the relay, the router, the gateway and the compiler."""
 
 from __future__ import annotations
 
@@ -21,22 +21,24 @@ from appswitch.trap.options import WorkerSettings
 
 
 class Roles:
-    """Their places; `add_worker` makes one more."""
+    """Holds one `Child` for each role."""
 
     def __init__(self, settings: Settings) -> None:
         self._settings, self._run_dir = settings, settings.run_dir
-        self.relay = Child("relay", "appswitch-relay", self._be_relay)
-        # It says farewell to the cluster at a SIGTERM, but it is to stay a member.
-        self.router = Child("router", "appswitch-rtr", self._be_router, orphaned=signal.SIGKILL)
-        self.gateway = Child("gateway", "appswitch-gw", self._be_gateway, orphaned=signal.SIGUSR1, outlasts=True)
-        self.compiler = Child("compiler", "appswitch-bpf", self._be_compiler)
+        self.relay = Child("relay", "appswitch-relay", self._run_relay)
+        # SIGTERM would make the router leave the cluster, but the host must stay a member.
+        self.router = Child("router", "appswitch-rtr", self._run_router, death_signal=signal.SIGKILL)
+        self.gateway = Child(
+            "gateway", "appswitch-gw", self._run_gateway, death_signal=signal.SIGUSR1, outlives_supervisor=True
+        )
+        self.compiler = Child("compiler", "appswitch-bpf", self._run_compiler)
         self.workers: list[Child] = []
         for _ in range(settings.workers):
             self.add_worker()
 
     def add_worker(self) -> None:
         index = len(self.workers)
-        self.workers.append(Child(f"worker-{index}", f"appswitch-wrk{index}", partial(self._be_worker, index)))
+        self.workers.append(Child(f"worker-{index}", f"appswitch-wrk{index}", partial(self._run_worker, index)))
 
     def worker_settings(self, index: int) -> WorkerSettings:
         return WorkerSettings(
@@ -48,12 +50,12 @@ class Roles:
             on_demand=self._settings.permanent_workers <= index < self._settings.workers,
         )
 
-    def _be_worker(self, index: int, ours: socket.socket) -> NoReturn:
-        trap_loop.run(ours, self.worker_settings(index))
+    def _run_worker(self, index: int, channel: socket.socket) -> NoReturn:
+        trap_loop.run(channel, self.worker_settings(index))
 
-    def _be_relay(self, ours: socket.socket) -> NoReturn:
+    def _run_relay(self, channel: socket.socket) -> NoReturn:
         relay.run(
-            ours,
+            channel,
             self._open_table,
             domain=DOMAIN,
             virtual_range=str(self._settings.network),
@@ -63,29 +65,29 @@ class Roles:
         )
 
     def _open_table(self) -> tuple[TableDirectory, Table]:
-        table = Table(self._run_dir.table)  # one in a process
+        table = Table(self._run_dir.table)  # LMDB allows one handle per process
         return TableDirectory(table), table
 
-    def _be_router(self, ours: socket.socket) -> NoReturn:
-        os.umask(0o022)  # compiled modules that Python keeps beside the sources are for every user
-        from appswitch.switch.router import router  # here, for asyncio and cryptography are nobody else's
+    def _run_router(self, channel: socket.socket) -> NoReturn:
+        os.umask(0o022)  # cached bytecode must be readable by every user
+        from appswitch.switch.router import router  # imported late: only it needs asyncio and cryptography
 
         os.umask(0o077)
-        router.run(ours, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"))
+        router.run(channel, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"))
 
-    def _be_compiler(self, ours: socket.socket) -> NoReturn:
+    def _run_compiler(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)
-        from appswitch.kernel.compiler import Compiler  # here, for few programs use the kernel generator
+        from appswitch.kernel.compiler import Compiler  # imported late, because few programs need it
 
         os.umask(0o077)
         counters = Counters(f"{self._run_dir.stats}/compiler")
-        Compiler(ours, Table(self._run_dir.table), counters, str(self._settings.network)).run()
+        Compiler(channel, Table(self._run_dir.table), counters, str(self._settings.network)).run()
 
-    def _be_gateway(self, ours: socket.socket) -> NoReturn:
+    def _run_gateway(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)
-        from appswitch.gateway import context, gateway  # here, for few hosts are gateways
+        from appswitch.gateway import context, gateway  # imported late, because few hosts are gateways
 
         os.umask(0o077)
         settings, counters = self._settings, Counters(f"{self._run_dir.stats}/gateway")
         shared = context.Context(settings.gateway, Table(self._run_dir.table), counters)
-        gateway.Process(ours, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)
+        gateway.Process(channel, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)

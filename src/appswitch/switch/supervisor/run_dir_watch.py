@@ -1,4 +1,4 @@
-"""Noticing that the control socket was removed from under a switch: nobody can reach it any more (inotify(7))."""
+"""Detects with inotify(7) that the control socket was removed, after which no client can reach the switch."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ _IN_DELETE, _IN_MOVED_FROM, _IN_DELETE_SELF, _IN_MOVE_SELF = 0x200, 0x40, 0x400,
 
 
 def watch(run_dir: RunDir) -> int:
-    """A descriptor that becomes readable when something is removed from the run directory; OSError."""
+    """Return a descriptor that becomes readable when a file is removed from the run directory. Raises OSError."""
     fd = libc.call("inotify_init1", _NONBLOCK_CLOEXEC)
     mask = _IN_DELETE | _IN_MOVED_FROM | _IN_DELETE_SELF | _IN_MOVE_SELF
     try:
@@ -24,7 +24,7 @@ def watch(run_dir: RunDir) -> int:
 
 
 def lost(fd: int, run_dir: RunDir) -> bool:
-    """After an event: has the control socket gone?"""
+    """Discard the pending events, and return whether the control socket is gone."""
     try:
         while os.read(fd, 4096):
             pass

@@ -1,4 +1,7 @@
-"""Keeps the table's record of each sandbox (`sandbox`), and its containers' tags, as its networks change."""
+"""Keeps the table's record of each sandbox (a network namespace that containers share) up to date.
+
+When the engine connects or disconnects a network, the record and the containers' tags follow.
+"""
 
 from __future__ import annotations
 
@@ -25,27 +28,27 @@ from appswitch.model.identity import Refusal
 from appswitch.switch.policy import disconnect
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.tagging import Tagging
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds until a sandbox whose update has failed is tried again.
-_RETRY = 1.0
+_RETRY_DELAY = 1.0
 
 
-class Sandboxes:
-    """`keep` saves a program for the next supervisor."""
+class SandboxTracker:
+    """Tracks the sandboxes of this host. `save` stores a program in the keeper."""
 
-    def __init__(self, context: Context, tagging: Tagging, keep: Callable[[ProgramEntry], None]) -> None:
-        self._context, self._tagging, self._keep = context, tagging, keep
-        #: By sandbox: the descriptor that reports changes of its addresses and routes.
+    def __init__(self, context: SupervisorContext, tagging: Tagging, save: Callable[[ProgramEntry], None]) -> None:
+        self._context, self._tagging, self._save = context, tagging, save
+        #: For each sandbox, the netlink socket that reports changes of its addresses and routes.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
 
     def complete(self, entry: ProgramEntry) -> list[str]:
-        """Give a container that is being registered its engine's tags; returns warnings. Raises Refusal."""
+        """Add the engine's tags to a new container, and return warnings. Raises Refusal if they are invalid."""
         if (container := entry.container) is None:
             return []
         if container.in_pod:
@@ -55,7 +58,7 @@ class Sandboxes:
         return [] if container.is_exec else [*map(_does_not_fit, dropped), *misplaced_labels(tags)]
 
     def resume(self) -> None:
-        """Find the sandboxes of containers that a released version has started. Their loopback stays shared."""
+        """Find the sandboxes of containers that an older version started. Their loopback stays shared."""
         for entry, container in self._containers():
             if not container.sandbox:
                 [engine] = entry.fds["engine"]
@@ -65,22 +68,22 @@ class Sandboxes:
                     plain=entry.identity.derived and not entry.identity.tags,
                 )
 
-    def enter(self, table: Table, entry: ProgramEntry) -> None:
-        """A program has been attached, or has ended. Raises OSError."""
+    def update_for(self, table: Table, entry: ProgramEntry) -> None:
+        """Update the sandbox of a program that has attached or exited. Raises OSError."""
         if entry.container is not None:
             self._update(table, entry.container.sandbox)
-            if not entry.container.is_exec and not entry.container.in_pod:  # it may know their network
+            if not entry.container.is_exec and not entry.container.in_pod:  # it may name others' networks
                 for id_ in self._ids(lambda other: any(not each.network for each in other.attachments)):
                     self._update(table, id_)
 
-    def enter_all(self, table: Table) -> None:
-        """After the start of a supervisor. Raises OSError."""
+    def update_all(self, table: Table) -> None:
+        """Update all sandboxes, after a supervisor has started. Raises OSError."""
         table.sandboxes.reindex()
         for id_ in {*table.sandboxes.own_ids(), *self._ids(lambda _: True)}:
             self._update(table, id_)
 
     def set_pods(self, pods: Mapping[str, PodFacts]) -> None:
-        """What the node agent knows of this host's pods now, by NAMESPACE/NAME."""
+        """Apply what the node agent reports about this host's pods, keyed by NAMESPACE/NAME."""
         before, self._pods = self._pods, pods
         changed = {POD + name for name in before.keys() | pods.keys() if before.get(name) != pods.get(name)}
         self._refresh(self._ids(lambda container: container.owner in changed))
@@ -89,11 +92,11 @@ class Sandboxes:
         self._refresh({entry.container.sandbox for entry in entries if entry.container})
 
     def isolate(self, id_: int) -> None:
-        """A container that runs natively may set firewall rules there: no connection of a plain one may bypass them."""
+        """Isolate a sandbox that a native container joins, so that no plain container bypasses its firewall rules."""
         for entry in self._members(id_):
             if entry.container is not None and entry.container.plain and entry.container.access:
                 entry.container = entry.container._replace(access=ISOLATED)
-                self._keep(entry)
+                self._save(entry)
         self._refresh([id_])
 
     def _pod(self, container: Container) -> PodFacts | None:
@@ -110,7 +113,7 @@ class Sandboxes:
         return [entry for entry, container in self._containers() if container.sandbox == id_]
 
     def _on_addresses(self, id_: int, _events: int) -> None:
-        with suppress(OSError):  # EAGAIN at the end; after ENOBUFS the next turn reads on
+        with suppress(OSError):  # EAGAIN when empty; after ENOBUFS, the next turn continues
             while os.read(self._watches[id_], 1 << 16):
                 pass
         self._refresh([id_])
@@ -122,7 +125,7 @@ class Sandboxes:
                     self._update(table, id_)
             except OSError as error:
                 log.error("cannot update a container's networks, will retry: %s", error)
-                self._context.loop.call_later(_RETRY, partial(self._refresh, [id_]))
+                self._context.loop.call_later(_RETRY_DELAY, partial(self._refresh, [id_]))
 
     def _update(self, table: Table, id_: int) -> None:
         members = self._members(id_)
@@ -136,12 +139,12 @@ class Sandboxes:
             with other_namespace.of_socket(engine):
                 self._watches[id_] = addresses.watch(routes=True).detach()
             self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
-        found, gateway = network.attachments(engine), network.gateway(engine)
-        had = {each.address for entry in members if entry.container for each in entry.container.attachments}
+        attachments, gateway = network.attachments(engine), network.gateway(engine)
+        old_addresses = {each.address for entry in members if entry.container for each in entry.container.attachments}
         for entry in members:
-            self._follow(table, entry, found, gateway)
+            self._update_container(table, entry, attachments, gateway)
         table.sandboxes.put(id_, _record(id_, members))
-        if removed := had - {each.address for each in found}:
+        if removed := old_addresses - {each.address for each in attachments}:
             self._context.loop.call_later(0, partial(self._cut, id_, removed))  # no fork while the table is open
 
     def _cut(self, id_: int, removed: set[str]) -> None:
@@ -153,14 +156,16 @@ class Sandboxes:
         except OSError as error:
             log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
 
-    def _follow(self, table: Table, entry: ProgramEntry, found: list[Attachment], gateway: str) -> None:
+    def _update_container(self, table: Table, entry: ProgramEntry, attachments: list[Attachment], gateway: str) -> None:
         before = entry.container
         assert before is not None
         if before.in_pod:
-            container = sandbox_changes.update_pod(before, found, self._pod(before))
+            container = sandbox_changes.update_pod(before, attachments, self._pod(before))
         else:
             neighbours = [each for _, other in self._containers() if not other.in_pod for each in other.attachments]
-            container = before._replace(attachments=sandbox_changes.attachments(before.attachments, found, neighbours))
+            container = before._replace(
+                attachments=sandbox_changes.attachments(before.attachments, attachments, neighbours)
+            )
         try:
             tags, dropped = sandbox_changes.tags(entry.identity.tags, container, self._pod(before))
         except Refusal as refusal:
@@ -174,7 +179,7 @@ class Sandboxes:
             self._tagging.apply(entry, tags)
         elif container != before:
             entry.container = container
-            self._keep(entry)
+            self._save(entry)
         _update_device(entry, before, container, gateway)
 
 
@@ -197,13 +202,13 @@ def _update_device(entry: ProgramEntry, before: Container, now: Container, gatew
 def _record(id_: int, members: list[ProgramEntry]) -> Sandbox:
     containers = {entry.number: entry.container for entry in members if entry.container is not None}
     mains = [number for number, container in containers.items() if not container.is_exec]
-    who, first = members[0].identity, containers[members[0].number]
+    identity, first = members[0].identity, containers[members[0].number]
     isolated = any(container.access == ISOLATED for container in containers.values())
     return Sandbox(
         id_,
-        who.name or "",
-        who.vip,
-        who.tags,
+        identity.name or "",
+        identity.vip,
+        identity.tags,
         tuple(each._replace(isolated=each.isolated or isolated) for each in first.attachments),
         tuple(mains),
         tuple(sorted({containers[number].alias for number in mains} - {""})),

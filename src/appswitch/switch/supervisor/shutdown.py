@@ -1,4 +1,4 @@
-"""How the switch ends: `down`, a signal, the loss of its run directory, or the last step of `upgrade`."""
+"""Stops the switch: on `down`, on a signal, after the loss of its run directory, or as the last step of an upgrade."""
 
 from __future__ import annotations
 
@@ -13,32 +13,31 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import StopSwitch
 from appswitch.linux.timers import Timer
 from appswitch.switch.supervisor import orphans, run_dir_watch
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.table.records import STANDBY
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds until a child that does not go by itself is killed.
-FAREWELL = 3.0
+#: Seconds until a child that has not exited is killed.
+EXIT_TIMEOUT = 3.0
 
 
 class Shutdown:
-    """What is decided of it, and who waits for it."""
+    """The state of the shutdown, and the clients that wait for it."""
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: SupervisorContext) -> None:
         self._run_dir, self._registry, self._control = context.run_dir, context.registry, context.control
         self._keeper, self._children = context.keeper, context.children
         self._uid = os.geteuid()
-        #: It has begun.
         self.begun = False
-        #: Another version takes over.
-        self.making_way = False
+        #: True if another version is taking over.
+        self.is_upgrade = False
         self._keeper_synced = True
         self._kill_timer = Timer(context.loop, self._kill_remaining)
-        #: Their connections end with the switch.
-        self._farewell: list[Client] = []
+        #: These clients learn from the end of their connection that the switch has stopped.
+        self._waiting: list[ControlConnection] = []
         self._lost = False
 
     @property
@@ -48,18 +47,18 @@ class Shutdown:
         A keeper that is still starting is awaited, because it would hold the switch's ports after `down` returns.
         """
         has_successor = self._keeper_synced and self._keeper.pid != 0
-        keeper_is_done = has_successor if self.making_way else not self._keeper.is_starting
+        keeper_is_done = has_successor if self.is_upgrade else not self._keeper.is_starting
         return self.begun and not self._children.alive() and keeper_is_done
 
     def on_removal(self, fd: int, _: int) -> None:
-        """Something of the run directory may have been removed."""
+        """Handle the removal of a file from the run directory."""
         if not self._lost and not self.begun and run_dir_watch.lost(fd, self._run_dir):
             log.error("%s was removed: the switch will stop when its last program exits", self._run_dir.control)
             self._lost = True
             self.end_if_lost()
 
     def end_if_lost(self) -> bool:
-        """Whether the run directory is lost; the switch ends then with its last program."""
+        """Return whether the run directory is lost. If so, stop the switch once no program is left."""
         if self._lost and not self._registry.entries:
             self.begin("its run directory is gone")
         return self._lost
@@ -67,29 +66,29 @@ class Shutdown:
     def _kill_remaining(self) -> None:
         for child in self._children.alive():
             if child.killed:
-                self._children.replace(child)  # by nobody: it ends when the kernel lets it
+                self._children.replace(child)  # stop waiting for it; it is not restarted
                 continue
             log.error("%s did not exit, and was killed", child.role)
             child.kill()
-            self._kill_timer.start(orphans.KILLED)
+            self._kill_timer.start(orphans.KILL_TIMEOUT)
 
     def abandon(self) -> None:
-        """In a forked process: close no descriptor, for the numbers will be other files'."""
-        for client in self._farewell:
+        """Release the clients' sockets without closing them, in a forked process."""
+        for client in self._waiting:
             client.sock.detach()
 
-    def hand_over(self, client: Client) -> None:
+    def hand_over(self, client: ControlConnection) -> None:
         """Stop all children and exit, so that the upgraded keeper starts its own. `client` is notified by EOF."""
-        self._farewell.append(client)
-        self.begun = self.making_way = True
+        self._waiting.append(client)
+        self.begun = self.is_upgrade = True
         self._keeper.put("way", {})
         self._keeper_synced = False
         self._keeper.sync(partial(setattr, self, "_keeper_synced", True))
-        self._children.orphan_all()
-        self._kill_timer.start(FAREWELL)  # a worker that is killed loses the connections that it holds
+        self._children.signal_all()
+        self._kill_timer.start(EXIT_TIMEOUT)  # a worker that is killed loses the connections that it holds
 
-    def down(self, client: Client, request: StopSwitch) -> None:
-        """A client wants it. SwitchError."""
+    def down(self, client: ControlConnection, request: StopSwitch) -> None:
+        """Handle `down`. Raises SwitchError if the client may not stop the switch, or programs are running."""
         self.check_owner(client, "stop it")
         live = self._registry.attached()
         if live and not request.force:
@@ -101,23 +100,23 @@ class Shutdown:
                 "running but without network"
             )
         self._control.reply(client, {"ok": True, "programs": len(live)})
-        # The connection stays open until everything is gone: its end tells the client.
+        # The connection stays open until the supervisor exits, which is how the client knows.
         self._control.release(client)
-        self._farewell.append(client)
+        self._waiting.append(client)
         self.begin(f"`appswitch down` of user {client.uid}")
 
-    def check_owner(self, client: Client, what: str) -> None:
+    def check_owner(self, client: ControlConnection, action: str) -> None:
         """Raises SwitchError unless the client is the switch's owner or root."""
         if client.uid not in (0, self._uid):
             raise SwitchError(
-                f"the switch in {self._run_dir} is user {self._uid}'s: only that user and root can {what}"
+                f"the switch in {self._run_dir} is user {self._uid}'s: only that user and root can {action}"
             )
 
-    def begin(self, why: str) -> None:
-        """End, with all children."""
+    def begin(self, reason: str) -> None:
+        """Start the shutdown, and tell all children to exit."""
         if self.begun:
             return
-        log.info("going down: %s", why)
+        log.info("going down: %s", reason)
         self.begun = True
         self._keeper.put("end", {})
         self._control.close("the switch is going down: start it again with `appswitch up`")
@@ -125,4 +124,4 @@ class Shutdown:
             with suppress(OSError, lmdb.Error), closing(Table(self._run_dir.table)) as table:
                 table.records.put(STANDBY, "", True)
         self._children.dismiss_all()
-        self._kill_timer.start(FAREWELL)
+        self._kill_timer.start(EXIT_TIMEOUT)

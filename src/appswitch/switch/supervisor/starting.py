@@ -1,7 +1,7 @@
-"""Programs that are about to begin: each waits until those who serve it have taken it.
+"""Delays the start of a program until the processes that serve it have attached it.
 
-These are its worker and, where others have its virtual IP, the relay: they are to reach each other by UDP at once. A
-relay that hangs holds no program up for long; one that is alone with its virtual IP does not wait for it either.
+The relay is only awaited if other programs share the virtual IP, because they must reach each other over UDP at once.
+That wait has a timeout, so a stalled relay cannot block starts.
 """
 
 from __future__ import annotations
@@ -12,46 +12,46 @@ from functools import partial
 
 from appswitch.linux.timers import Timers
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.control import ControlConnection
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds that the relay has to take a program: some milliseconds are usual.
-RELAY_PATIENCE = 1.0
+#: Seconds for the relay to attach a program. It usually takes a few milliseconds.
+RELAY_TIMEOUT = 1.0
 
 
 class StartingPrograms:
-    """`begin` is called with the client of a program that all have taken."""
+    """Tracks the starting programs, and calls `on_ready` with the client of each that is ready."""
 
-    def __init__(self, timers: Timers, relay: Child, begin: Callable[[Client], None]) -> None:
-        self._timers, self._relay, self._begin = timers, relay, begin
-        self._clients: dict[int, Client] = {}
+    def __init__(self, timers: Timers, relay: Child, on_ready: Callable[[ControlConnection], None]) -> None:
+        self._timers, self._relay, self._on_ready = timers, relay, on_ready
+        self._clients: dict[int, ControlConnection] = {}
         self._awaited: dict[int, set[str]] = {}
         self._relay_timeouts: dict[int, int] = {}
 
-    def wait(self, number: int, client: Client, *, shared: bool, also: tuple[str, ...] = ()) -> None:
-        """A program is about to be told of; `shared`: others have its virtual IP. `also`: others that must take it."""
+    def wait(self, number: int, client: ControlConnection, *, shared: bool, also: tuple[str, ...] = ()) -> None:
+        """Wait for the worker, for the relay if the virtual IP is `shared`, and for the roles in `also`."""
         self._clients[number] = client
         self._awaited[number] = {"worker", "relay", *also} if shared else {"worker", *also}
         if shared:
-            self._relay_timeouts[number] = self._timers.call_later(RELAY_PATIENCE, partial(self._on_timeout, number))
+            self._relay_timeouts[number] = self._timers.call_later(RELAY_TIMEOUT, partial(self._on_timeout, number))
 
     def awaits_relay(self, number: int) -> bool:
         return number in self._relay_timeouts
 
-    def taken(self, number: int, by: str) -> None:
-        """Its worker, its tracer or the relay has taken a program, which begins when all have."""
+    def on_attached(self, number: int, role: str) -> None:
+        """Note that a role has attached a program."""
         awaited = self._awaited.get(number)
         if awaited is None:
-            return  # a process that was started again has told of one that runs
-        awaited.discard(by)
-        if by == "relay":
+            return  # a restarted process has attached a running program
+        awaited.discard(role)
+        if role == "relay":
             self._timers.cancel(self._relay_timeouts.pop(number, 0))
         if not awaited and (client := self.forget(number)) is not None:
-            self._begin(client)
+            self._on_ready(client)
 
-    def forget(self, number: int) -> Client | None:
-        """Nobody waits for this program any more; who did."""
+    def forget(self, number: int) -> ControlConnection | None:
+        """Stop waiting for a program, and return its client."""
         self._awaited.pop(number, None)
         self._timers.cancel(self._relay_timeouts.pop(number, 0))
         return self._clients.pop(number, None)
@@ -63,4 +63,4 @@ class StartingPrograms:
             self._relay.pid,
             number,
         )
-        self.taken(number, "relay")
+        self.on_attached(number, "relay")

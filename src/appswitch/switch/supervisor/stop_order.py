@@ -1,7 +1,7 @@
-"""Which processes of a stopping program get SIGTERM next. Pure.
+"""Decides which processes of a stopping program get SIGTERM next. Pure.
 
-The signal moves down the tree only as far as nobody takes care of it. Signalling all at once would break a graceful
-shutdown: PostgreSQL's first process waits for open sessions, but a backend that gets SIGTERM aborts its own.
+The signal moves down the process tree only where no parent handles it. Signalling all at once would break a graceful
+shutdown: PostgreSQL's first process waits for open sessions, but a backend that gets SIGTERM aborts its session.
 """
 
 from __future__ import annotations
@@ -14,8 +14,9 @@ from appswitch.linux.program_processes import ProcessInfo
 def next_targets(
     tree: list[ProcessInfo], first: int, original: Collection[str], signalled: Collection[str], *, overdue: bool
 ) -> list[ProcessInfo]:
-    """`first`: the pid that `run` had. `original`: the keys of the processes that ran when the stop began; later ones
-    may be part of the shutdown. `overdue`: the grace period is over.
+    """Return the processes to signal. `first` is the process ID of `run`, and `overdue` is set after the grace period.
+
+    `original` holds the processes that ran when the stop began. Later ones may be part of the shutdown.
     """
     by_pid = {process.pid: process for process in tree}
 
@@ -27,7 +28,7 @@ def next_targets(
             return parent is None and first not in by_pid
         if parent is None:
             return overdue or first not in by_pid
-        if process.forked:  # a worker, which its parent ends
+        if process.forked:  # a worker process, which its parent stops
             return overdue and parent.ignores_sigterm
         return overdue
 

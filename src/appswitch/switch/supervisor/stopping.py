@@ -1,7 +1,7 @@
-"""The process that waits for the connections of programs that are stopped, and then ends their process trees.
+"""The process behind `appswitch stop`: waits until programs have no connections, then terminates their processes.
 
-A host that has not heard of the stop yet still sends connections. So a program's real ports refuse before it gets the
-signal, and the connections that had reached them by then are waited for, too.
+A host that does not know of the stop yet still sends connections. So a program's real ports (host ports for other
+hosts) start refusing before it is signalled, and the connections that reached them by then are awaited, too.
 """
 
 from __future__ import annotations
@@ -24,24 +24,24 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds between two looks, at least; and that other hosts have to hear of it first.
-_PAUSE, _NEWS = 0.05, 0.5
-#: Looking may take this part of the time.
-_SHARE = 0.1
-#: Seconds between two looks when all programs have outlived their grace period: they may never end.
-_OVERDUE_PAUSE = 0.5
+#: The minimum seconds between two polls, and the seconds that gossip gets to spread the stop.
+_POLL_INTERVAL, _GOSSIP_DELAY = 0.05, 0.5
+#: The fraction of the time that polling may take.
+_MAX_CPU_SHARE = 0.1
+#: Seconds between two polls once all programs have outlived their grace period, because they may never exit.
+_OVERDUE_INTERVAL = 0.5
 
 
 def pending(table: Table, entry: ProgramEntry) -> Mark | None:
-    """Its mark, if it is stopped and its connections or its processes are still waited for."""
+    """Return a program's drain mark if its connections or processes are still awaited."""
     mark = table.marks.of(entry.number).get(DRAIN)
     return mark if mark is not None and (mark.until, mark.overdue_at) != (None, None) else None
 
 
-def attend(view: View, entries: list[ProgramEntry]) -> None:
-    """Until none of these is pending: `undrain` and a program's end take the mark away."""
-    earliest = time.monotonic() + (_NEWS if view.cluster else 0)
-    # Idle at two looks in a row: between its queue and its program a connection is in neither.
+def run(view: View, entries: list[ProgramEntry]) -> None:
+    """Poll until none of these programs is pending. `undrain` and a program's exit remove its mark."""
+    earliest = time.monotonic() + (_GOSSIP_DELAY if view.cluster else 0)
+    # A program must be idle in two polls in a row, because a connection that is being accepted is not visible.
     busy_before = {entry.number for entry in entries}
     with closing(Table(view.run_dir.table)) as table:
         while marks := [mark for entry in entries if (mark := pending(table, entry))]:
@@ -61,7 +61,7 @@ def attend(view: View, entries: list[ProgramEntry]) -> None:
                     new = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
                 elif idle:
                     new = mark
-                    busy.add(entry.number)  # until two looks after its worker has acted
+                    busy.add(entry.number)  # wait for two more polls after its worker has acted
                 else:
                     continue
                 if (new := new._replace(refusing=True)) != mark and pending(table, entry) == mark:
@@ -70,7 +70,9 @@ def attend(view: View, entries: list[ProgramEntry]) -> None:
                     changes.wake(table.directory, DRAIN)
             busy_before = busy
             overdue = all(mark.overdue_at is not None and now > mark.overdue_at for mark in marks)
-            time.sleep(max(_OVERDUE_PAUSE if overdue else _PAUSE, (time.process_time() - began) / _SHARE))
+            time.sleep(
+                max(_OVERDUE_INTERVAL if overdue else _POLL_INTERVAL, (time.process_time() - began) / _MAX_CPU_SHARE)
+            )
 
 
 def _with_real_port(table: Table) -> list[Service]:
@@ -78,23 +80,23 @@ def _with_real_port(table: Table) -> list[Service]:
 
 
 def _reachable(table: Table) -> set[int]:
-    """The programs that have a real port which is still to refuse (RealPorts.set_refusing)."""
+    """Return the programs that have a real port which is still accepting (RealPorts.set_refusing)."""
     with sock_diag.open_socket() as netlink:
         listening = sock_diag.tcp_ports_listening(netlink)
     return {row.program for row in _with_real_port(table) if not row.own_only and row.real[1] in listening}
 
 
 def _busy(view: View, table: Table) -> set[int]:
-    """The programs that have a client's connection: at a real port, in a queue, or open."""
+    """Return the programs that have a client connection: at a real port, in a queue, or established."""
     with sock_diag.open_socket() as netlink:
         connected, queued = sock_diag.tcp_ports_connected(netlink), sock_diag.unix_queues(netlink)
-    waited_for = {row.program for row in _with_real_port(table) if row.real[1] in connected}
-    waited_for |= {row.program for row in table.services() if row.cookie in queued}
-    return waited_for | {end["program"] for end in connections(view) if end["side"] == "server"}
+    busy = {row.program for row in _with_real_port(table) if row.real[1] in connected}
+    busy |= {row.program for row in table.services() if row.cookie in queued}
+    return busy | {end["program"] for end in connections(view) if end["side"] == "server"}
 
 
 def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: float) -> Mark:
-    """Send SIGTERM to the program's processes whose turn it is. Returns `mark` itself if there is nothing to save."""
+    """Send SIGTERM to the processes that are due. Return the new mark, which is `mark` if nothing changed."""
     tree = []
     with suppress(OSError):
         tree = program_processes.select(processes, [namespace.of_socket(entry.diags.queries)], set(mark.original))

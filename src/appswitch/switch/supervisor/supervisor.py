@@ -37,8 +37,8 @@ from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client, Control
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection, ControlServer
 from appswitch.switch.supervisor.draining import Draining
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.gateway import GatewayLink
@@ -69,36 +69,42 @@ class Component(NamedTuple):
 class Supervisor:
     """Builds the components, starts them in order, and routes events between them.
 
-    `kept` is the fd store from the keeper at the other end of `line`: the previous supervisor's state, or in a new
-    switch little more than the lock. `keep` runs a replacement keeper in a forked process.
+    `fd_store` comes from the keeper at the other end of `link`: the previous supervisor's state, or in a new switch
+    little more than the lock. `run_keeper` runs a replacement keeper in a forked process.
     """
 
     def __init__(
-        self, settings: Settings, kept: FdStore, line: ProcessLink, keep: Callable[[FdStore, ProcessLink], None]
+        self,
+        settings: Settings,
+        fd_store: FdStore,
+        link: ProcessLink,
+        run_keeper: Callable[[FdStore, ProcessLink], None],
     ) -> None:
         self._settings = settings
         registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
         loop = SupervisorLoop()
         forks = Forks(loop, self._detach_after_fork)
-        self._keeper = KeeperLink(loop, kept, line, keep, forks)
+        self._keeper = KeeperLink(loop, fd_store, link, run_keeper, forks)
         self._children = Children(
             loop, self._on_child_start, self._on_child_message, self._on_child_exit, forks, self._keeper
         )
         self._roles = Roles(settings)
-        clients = Control(loop, self._on_request, self._on_client_timeout, self._on_client_close)
-        context = Context(settings.run_dir, registry, loop, forks, self._keeper, self._children, self._roles, clients)
+        clients = ControlServer(loop, self._on_request, self._on_client_timeout, self._on_client_close)
+        context = SupervisorContext(
+            settings.run_dir, registry, loop, forks, self._keeper, self._children, self._roles, clients
+        )
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        memory = settings.membership_path or f"{settings.run_dir}.cluster"
-        self._cluster = Cluster(context, memory)
-        self._policy = PolicyUpdates(context, self._cluster, self._view, memory)
+        membership_path = settings.membership_path or f"{settings.run_dir}.cluster"
+        self._cluster = Cluster(context, membership_path)
+        self._policy = PolicyUpdates(context, self._cluster, self._view, membership_path)
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
         self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
-        self._watchdog = Watchdog(loop, self._children, self._pending_path, self._programs.held_up)
+        self._watchdog = Watchdog(loop, self._children, self._pending_path, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state)
         self._handlers = handler_table(
             context,
@@ -110,7 +116,7 @@ class Supervisor:
             policy=self._policy,
             programs=self._programs,
             shutdown=self._shutdown,
-            memory=memory,
+            membership_path=membership_path,
         )
         #: A signal makes the first socket readable.
         self._signal_pair = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -136,16 +142,16 @@ class Supervisor:
             # Before the workers: one that knows its host from the start can keep its real ports.
             Component(resume=self._cluster.resume),
             Component(start=partial(self._children.start, self._roles.relay)),
-            Component(start=programs.pool.start_wanted),
+            Component(start=programs.pool.start_needed),
             # Before the control socket: no client may reach a switch that then fails to join.
             Component(create=self._join_cluster),
             Component(create=self._create_control_socket, start=self._accept_clients),
             # Before the programs' rows, or pods would leave their network for a moment.
             Component(resume=self._node_agent.resume),
-            Component(create=self._adopt_programs, resume=programs.enter_all),
+            Component(create=self._adopt_programs, resume=programs.sync_table),
             Component(start=programs.kernel.start_if_wanted),
             Component(start=partial(self._gateway.start, has_roles=settings.gateway.wanted)),
-            Component(start=self._draining.attend),
+            Component(start=self._draining.start_stopping),
             Component(start=self._api.open),
             Component(start=partial(run_dir_setup.protect, context, self._shutdown.on_removal)),
             Component(start=HostFiles(context.run_dir, context.registry, context.loop, context.forks).open),
@@ -191,7 +197,7 @@ class Supervisor:
             self._keeper.count_restart()
 
     def _await_orphans(self) -> None:
-        await_orphans(self._keeper, self._roles.workers, self._programs.heard)
+        await_orphans(self._keeper, self._roles.workers, self._programs.on_message)
 
     def _join_cluster(self) -> None:
         """Run the loop until the configured cluster is joined. Raises SwitchError if that fails."""
@@ -223,14 +229,14 @@ class Supervisor:
 
     def fail(self, reason: str) -> None:
         """Report to the command that started the switch why it cannot come up."""
-        self._keeper.tell(messages.StartFailed(reason))
+        self._keeper.send(messages.StartFailed(reason))
 
     def run(self) -> None:
         """Serve until shutdown, then remove the run directory unless another version takes over."""
-        self._keeper.tell(messages.Up())
+        self._keeper.send(messages.Up())
         while not self._shutdown.may_exit:
             self._context.loop.turn()
-        if not self._shutdown.making_way:
+        if not self._shutdown.is_upgrade:
             self._tear_down()
 
     def finish(self) -> None:
@@ -240,13 +246,13 @@ class Supervisor:
 
     def _tear_down(self) -> None:
         self._policy.close()
-        self._gateway.end_former()
+        self._gateway.kill_former()
         self._cluster.remove_tunnel()
         self._context.loop.call(partial(adoption.leave_programs, self._context))
         log.info("the switch is down")
         self._api.close()
         remove_run_dir(self._context.run_dir, self._keeper.kept["lock"].fds[0])
-        self._keeper.tell(messages.Down())
+        self._keeper.send(messages.Down())
 
     def _on_signal(self, _: int) -> None:
         try:
@@ -257,73 +263,73 @@ class Supervisor:
 
     # Clients
 
-    def _on_request(self, client: Client, message: wire.Message) -> None:
+    def _on_request(self, client: ControlConnection, message: wire.Message) -> None:
         request = validation.parse(message)
         self._handlers[type(request)](client, request)
 
-    def _on_client_timeout(self, client: Client) -> None:
-        self._programs.late(client)
+    def _on_client_timeout(self, client: ControlConnection) -> None:
+        self._programs.on_client_timeout(client)
 
-    def _on_client_close(self, client: Client) -> None:
-        self._programs.gone(client)
+    def _on_client_close(self, client: ControlConnection) -> None:
+        self._programs.on_client_close(client)
 
     # Children
 
     def _on_child_start(self, child: Child) -> None:
         """Send a new child the state that its role needs."""
         if child is self._roles.relay:
-            self._cluster.greet_worker(child)
-            self._programs.greet_relay()
+            self._cluster.on_child_start(child)
+            self._programs.on_relay_start()
         elif child is self._roles.router:
-            self._cluster.introduce()
+            self._cluster.on_router_start()
         elif child is self._roles.compiler:
-            self._programs.kernel.greet(self._cluster.node)
+            self._programs.kernel.on_compiler_start(self._cluster.node)
         elif child is self._roles.gateway:
-            self._cluster.greet_worker(child)
-            self._gateway.greet()
+            self._cluster.on_child_start(child)
+            self._gateway.on_gateway_start()
         else:
-            self._cluster.greet_worker(child)
-            self._gateway.greet_worker(child)
-            self._programs.greet_worker(child)
+            self._cluster.on_child_start(child)
+            self._gateway.on_worker_start(child)
+            self._programs.on_worker_start(child)
 
     def _on_child_message(self, child: Child, message: Message) -> None:
         match message:
             case _ if child is self._roles.router:
-                self._cluster.heard(message)
+                self._cluster.on_router_message(message)
             case messages.Tagged(request):
                 self._programs.tagging.confirmed(request)
             case messages.NodeApplied():
-                self._cluster.worker_heard(child)
-            case messages.Alarm([alarm]) if self._isolation.shared(child):
+                self._cluster.on_node_applied(child)
+            case messages.Alarm([alarm]) if self._isolation.is_shared(child):
                 self._watchdog.watch(child, alarm)
             case messages.Renew():
                 self._children.renew(child)
             case messages.Idle():
                 self._programs.pool.retire(child)
             case messages.Keep() | messages.Forget() if child is self._roles.gateway:
-                self._gateway.heard(message)
+                self._gateway.on_message(message)
             case _:
-                self._programs.heard(child, message)
+                self._programs.on_message(child, message)
 
     def _on_child_exit(self, child: Child) -> bool:
         """Return whether to restart the child."""
         roles = self._roles
         self._watchdog.forget(child)
         if child in (*roles.workers, roles.relay, roles.gateway, roles.compiler):
-            self._cluster.worker_ended(child)
+            self._cluster.on_child_exit(child)
         if self._shutdown.begun:
             return False
         if child in roles.workers:
-            return self._programs.pool.wanted(child)
+            return self._programs.pool.is_needed(child)
         if child is roles.compiler:
-            return self._programs.kernel.compiler_ended()
-        return child is not roles.router or self._cluster.ended()
+            return self._programs.kernel.on_compiler_exit()
+        return child is not roles.router or self._cluster.on_router_exit()
 
     def _add_worker(self) -> None:
         """Add a worker and notify the others, because programs pass sockets to each other."""
         self._roles.add_worker()
         for child in self._roles.workers:
-            self._children.tell(child, 0, messages.SetWorkerCount(len(self._roles.workers)))
+            self._children.send(child, 0, messages.SetWorkerCount(len(self._roles.workers)))
 
     def _pending_path(self, child: Child) -> str:
         return self._roles.worker_settings(self._roles.workers.index(child)).pending
@@ -339,12 +345,12 @@ class Supervisor:
     def _view(self) -> View:
         """Return a snapshot of the supervisor's state, for a query."""
         others = [(child.role, child.pid) for child in self._children.alive()]
-        others += [("former gateway", pid) for pid in self._gateway.former()]
+        others += [("former gateway", pid) for pid in self._gateway.former_pids()]
         if self._keeper.pid:
             others.append(("keeper", self._keeper.pid))
         return View(
             self._context.run_dir,
-            self._children.started,
+            self._children.started_at,
             [("supervisor", os.getpid()), *others, *self._api.processes()],
             self._keeper.restarts,
             self._programs.pool.count(),

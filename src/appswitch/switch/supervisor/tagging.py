@@ -1,4 +1,4 @@
-"""`appswitch tag`: programs get new tags. The client is answered when workers, relay and hooks go by them."""
+"""Handles `appswitch tag`. The client gets its reply when the workers, the relay and the hooks use the new tags."""
 
 from __future__ import annotations
 
@@ -20,38 +20,38 @@ from appswitch.model.identity import Identity, Refusal, Tags, changed_tags
 from appswitch.switch import short_names
 from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 
 
 def _check_application_keys(keys: list[str], identities: list[Identity]) -> None:
-    """Refusal if these keys would alter an application's program, or add a program to an application."""
+    """Raise Refusal if these keys would change an application's program, or add a program to an application."""
     key = next((key for key in keys if key in app_tags.KEYS), None)
-    if key is not None and any(app_tags.in_application(who.name, who.tags) for who in identities):
+    if key is not None and any(app_tags.in_application(identity.name, identity.tags) for identity in identities):
         raise Refusal(f"the tag {key} comes from the application's file: edit that file and run `appswitch app up`")
 
 
 class Tagging:
-    """`keep` saves a program for the next supervisor. `retagged` is called when a user has changed tags."""
+    """Changes tags. `save` stores a program in the keeper, and `retagged` is called after a user's change."""
 
     def __init__(
         self,
-        context: Context,
-        keep: Callable[[ProgramEntry], None],
+        context: SupervisorContext,
+        save: Callable[[ProgramEntry], None],
         retagged: Callable[[list[ProgramEntry]], None],
         when_compiled: Callable[[Callable[[], object]], None],
     ) -> None:
         self._when_compiled = when_compiled
-        self._context, self._keep, self._retagged = context, keep, retagged
+        self._context, self._save, self._retagged = context, save, retagged
         self._numbers = count()
-        #: The numbers of the messages that children have yet to confirm, and the client's answer.
-        self._waiting: dict[Client, tuple[set[int], list[wire.Message]]] = {}
+        #: For each client, the messages that children have not confirmed yet, and the reply.
+        self._waiting: dict[ControlConnection, tuple[set[int], list[wire.Message]]] = {}
 
-    def handle(self, client: Client, request: ChangeTags) -> None:
-        """SwitchError, and nothing is changed."""
-        target, words = request.target, request.changes
+    def handle(self, client: ControlConnection, request: ChangeTags) -> None:
+        """Change the tags of the selected programs. Raises SwitchError, and changes nothing, if that is refused."""
+        target, changes = request.target, request.changes
         with closing(Table(self._context.run_dir.table, readonly=True)) as table:
             entries = self._select(short_names.full_name(table, target), client.uid)
         if not entries and not request.missing_ok:
@@ -59,12 +59,12 @@ class Tagging:
             near = similar_names(target[:80], labels) if "/" in target else []
             hint = f"did you mean {near[0]!r}?" if near else "`appswitch ps` shows those that do"
             raise SwitchError(f"no program {target[:80]!r} runs on this host: {hint}")
-        keys = [word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in words]
+        keys = [word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in changes]
         for key in keys:
             if is_reserved(key) and any(entry.container for entry in entries):
                 raise SwitchError(f"the tag {key[:80]} of a container says what its engine knows: choose another key")
         try:
-            new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, words)) for entry in entries]
+            new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, changes)) for entry in entries]
             _check_application_keys(keys, [*(entry.identity for entry in entries), *new])
             with closing(Table(self._context.run_dir.table)) as table:
                 for entry, identity in zip(entries, new, strict=True):
@@ -85,14 +85,14 @@ class Tagging:
         self.confirmed(-1)
 
     def apply(self, entry: ProgramEntry, tags: Tags) -> list[int]:
-        """Give the program tags that the table has already. Returns the numbers that its children will confirm."""
+        """Send the children tags that are already in the table. Return the message numbers that they will confirm."""
         entry.identity = replace(entry.identity, tags=tags)
-        self._keep(entry)
+        self._save(entry)
         roles, numbers = self._context.roles, []
         for child in (roles.workers[entry.worker], roles.relay):
-            if child.alive:  # else its successor is told of the whole program
+            if child.alive:  # otherwise its replacement gets the whole program
                 numbers.append(next(self._numbers))
-                self._context.children.tell(child, 0, messages.SetTags(entry.number, tags, numbers[-1]))
+                self._context.children.send(child, 0, messages.SetTags(entry.number, tags, numbers[-1]))
         return numbers
 
     def confirmed(self, number: int) -> None:
@@ -102,24 +102,24 @@ class Tagging:
                 del self._waiting[client]
                 self._when_compiled(partial(self._answer, client, rows))
 
-    def _answer(self, client: Client, rows: list[wire.Message]) -> None:
+    def _answer(self, client: ControlConnection, rows: list[wire.Message]) -> None:
         if client in self._context.control:
             self._context.control.reply(client, {"ok": True, "result": rows})
             self._context.control.drop(client)
 
-    def gone(self, client: Client) -> None:
+    def on_client_close(self, client: ControlConnection) -> None:
         self._waiting.pop(client, None)
 
     def _select(self, target: str, uid: int) -> list[ProgramEntry]:
-        found = [
+        selected = [
             entry
             for entry in self._context.registry.attached()
             if target.lower()
             in (str(entry.number), entry.identity.name, entry.identity.label, unpack(entry.identity.vip))
         ]
-        for entry in found:
+        for entry in selected:
             if uid not in (0, os.geteuid(), entry.identity.uid):
                 raise SwitchError(
                     f"program {entry.number} is user {entry.identity.uid}'s: only that user and root may tag it"
                 )
-        return found
+        return selected

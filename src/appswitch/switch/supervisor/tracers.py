@@ -18,7 +18,7 @@ from functools import partial
 from appswitch.control.errors import SwitchError
 from appswitch.linux import capabilities, own_arguments, priority, program_cgroup
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.trap.options import KERNEL
 from appswitch.trap.tracer import process
 
@@ -32,16 +32,15 @@ _MAX_REMEMBERED = 16
 class Tracers:
     """`on_started` is called with a program's number, and with the reason if it cannot be traced."""
 
-    def __init__(self, context: Context, on_started: Callable[[int, str | None], None]) -> None:
+    def __init__(self, context: SupervisorContext, on_started: Callable[[int, str | None], None]) -> None:
         self._loop, self._forks, self._log_path = context.loop, context.forks, context.run_dir.log
         self._registry, self._on_started = context.registry, on_started
         #: The last programs that were killed with their tracer.
         self.killed: deque[str] = deque(maxlen=_MAX_REMEMBERED)
 
     def start(self, entry: ProgramEntry) -> dict[str, list[int]]:
-        """Returns descriptors for `entry.fds`: the link, and an eventfd that is set when the tracer's work is done.
-
-        Raises SwitchError.
+        """Start a tracer. Return its link, and an eventfd that it sets on a clean exit. Raises SwitchError on
+        failure.
         """
         self._check_not_nested(entry)
         try:
@@ -65,16 +64,16 @@ class Tracers:
         return {"listener": [ours], "tracer_done": [done]}
 
     def _check_not_nested(self, entry: ProgramEntry) -> None:
-        """With a tracer, a program could outrank its own listener and take another identity.
+        """Refuse a program that is already under AppSwitch, because a tracer could give it another identity.
 
-        A user's program cannot leave its user namespace, or its control group under the kernel generator. Root's
-        programs are not confined against their will.
+        A user's program cannot leave its user namespace, or its cgroup under the kernel generator. Root's programs are
+        not confined against their will.
         """
         uid = entry.identity.uid
         others = [
-            one.diags.queries
-            for one in self._registry.attached()
-            if one.identity.uid == uid and not one.container and one.options.generator != KERNEL
+            other.diags.queries
+            for other in self._registry.attached()
+            if other.identity.uid == uid and not other.container and other.options.generator != KERNEL
         ]
         try:
             nested = uid != 0 and (program_cgroup.of_group(entry.pid) or capabilities.is_inside(entry.pid, others))
@@ -88,8 +87,8 @@ class Tracers:
         self._loop.close_later([read])
         self._on_started(number, None if report == _SEIZED else _refusal(report.decode() or "its tracer has died"))
 
-    def ended(self, entry: ProgramEntry) -> None:
-        """A program has ended. Report it if the death of its tracer was the reason."""
+    def on_program_exit(self, entry: ProgramEntry) -> None:
+        """Report an exited program if it was killed because its tracer died."""
         poll = select.poll()
         for done in entry.fds.get("tracer_done", ()):
             poll.register(done, select.POLLIN)
@@ -109,15 +108,15 @@ def _refusal(reason: str) -> str:
 
 
 def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
-    """The body of a tracer's process."""
+    """Run a tracer. This is the body of the forked process."""
     own_arguments.replace(f"{NAME} {pid}")
     os.chdir("/")
-    with open(os.devnull, "r+b") as nothing:  # whoever reads the output of `up --foreground` must see its end
+    with open(os.devnull, "r+b") as devnull:  # a reader of the output of `up --foreground` must get EOF
         for number in range(3):
-            os.dup2(nothing.fileno(), number)
+            os.dup2(devnull.fileno(), number)
     if uid == os.geteuid():
         priority.raise_priority()
-    else:  # else a user could have any number of processes work at a high priority
+    else:  # otherwise a user could run any number of processes at a high priority
         priority.reset_priority()
     with socket.socket(fileno=link) as sock:
         tracer = process.Tracer(sock)

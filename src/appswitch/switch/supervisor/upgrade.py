@@ -14,8 +14,8 @@ from appswitch import __version__
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import UpgradeSwitch
 from appswitch.switch.fd_store import FORMAT
-from appswitch.switch.supervisor.context import Context
-from appswitch.switch.supervisor.control import Client
+from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.control import ControlConnection
 from appswitch.switch.supervisor.shutdown import Shutdown
 
 log = logging.getLogger("appswitch.supervisor")
@@ -24,11 +24,11 @@ log = logging.getLogger("appswitch.supervisor")
 class Upgrader:
     """Handles `upgrade` requests, one at a time."""
 
-    def __init__(self, context: Context, shutdown: Shutdown) -> None:
+    def __init__(self, context: SupervisorContext, shutdown: Shutdown) -> None:
         self._control, self._keeper, self._shutdown = context.control, context.keeper, shutdown
         self._in_progress = False
 
-    def handle(self, client: Client, request: UpgradeSwitch) -> None:
+    def handle(self, client: ControlConnection, request: UpgradeSwitch) -> None:
         """Start the upgrade to the client's version. Raises SwitchError if it is not allowed or not possible."""
         self._shutdown.check_owner(client, "upgrade it")
         if FORMAT not in request.formats:
@@ -43,7 +43,7 @@ class Upgrader:
         self._in_progress = True
         self._keeper.upgrade(request.python, request.path, partial(self._on_keeper_upgraded, client))
 
-    def _on_keeper_upgraded(self, client: Client, error: str | None) -> None:
+    def _on_keeper_upgraded(self, client: ControlConnection, error: str | None) -> None:
         self._in_progress = False
         if error is not None or self._shutdown.begun:
             reason = f"the new version did not take over ({error or 'the switch is going down'})"

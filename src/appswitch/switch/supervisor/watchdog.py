@@ -1,9 +1,8 @@
-"""Workers that a program holds up: found by their alarms, ended, and followed by others.
+"""Detects a worker that a program has stalled, kills it, and has it replaced.
 
-What a worker asks of a program's memory, sockets and epolls can be made to wait for ever: memory that a FUSE file
-system or userfaultfd(2) fills, a lock that a thread holds which waits for such memory. No call that asks has a
-time-out. Therefore each worker winds a timer (trap/events.py) of which the supervisor has a copy: it runs out only
-when a turn of the worker's loop takes too long, so that nobody wakes up for a worker that is well.
+A worker's access to a program's memory, sockets and epolls can block forever, for example on memory that FUSE or
+userfaultfd(2) backs, and those system calls have no timeout. So each worker arms a timerfd that the supervisor also
+watches. It only expires when a turn of the worker's loop takes too long, so a healthy worker causes no wakeups.
 """
 
 from __future__ import annotations
@@ -23,43 +22,43 @@ from appswitch.trap import waiting_calls
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: Seconds between the look that finds a late worker blocked and the one that finds it so still: then it is stuck.
-_LOOK_AGAIN = 0.25
-#: Seconds that a killed worker has to end; one that waits for a lock in the kernel does not.
-_GOING = 0.5
-_IDLE = {NUMBERS[name] for name in ("epoll_wait", "epoll_pwait") if name in NUMBERS}
-_OF_MEMORY = {NUMBERS[name] for name in ("process_vm_readv", "process_vm_writev") if name in NUMBERS}
+#: A worker is stalled if it is blocked in the same system call in two checks this many seconds apart.
+_RECHECK_DELAY = 0.25
+#: Seconds for a killed worker to exit. One that waits for a kernel lock does not.
+_KILL_TIMEOUT = 0.5
+_IDLE_CALLS = {NUMBERS[name] for name in ("epoll_wait", "epoll_pwait") if name in NUMBERS}
+_MEMORY_CALLS = {NUMBERS[name] for name in ("process_vm_readv", "process_vm_writev") if name in NUMBERS}
 
-Report = Callable[[Child, int, str], None]
+OnStall = Callable[[Child, int, str], None]
 
 
 class Watchdog:
-    """`pending` tells a worker's list of unanswered calls (trap/waiting_calls.py).
+    """Watches the workers' timers. `pending` returns the path of a worker's unanswered calls (trap/waiting_calls.py).
 
-    `held_up` is told of a worker that is about to be ended, the program that did it (0: not known) and how.
+    `on_stall` receives the worker that was killed, the program that stalled it (0 if unknown), and the cause.
     """
 
     def __init__(
-        self, loop: SupervisorLoop, children: Children, pending: Callable[[Child], str], held_up: Report
+        self, loop: SupervisorLoop, children: Children, pending: Callable[[Child], str], on_stall: OnStall
     ) -> None:
-        self._loop, self._children, self._pending, self._held_up = loop, children, pending, held_up
+        self._loop, self._children, self._pending, self._on_stall = loop, children, pending, on_stall
         self._alarms: dict[Child, int] = {}
         self._blocked: dict[Child, procfs.BlockedSyscall] = {}
 
     def watch(self, child: Child, alarm: int) -> None:
-        """From now on; the descriptor is ours."""
+        """Watch a worker's timerfd, and take ownership of the descriptor."""
         self.forget(child)
         self._alarms[child] = alarm
-        self._loop.watch(alarm, select.EPOLLIN, partial(self._late, child, alarm))
+        self._loop.watch(alarm, select.EPOLLIN, partial(self._on_expiry, child, alarm))
 
     def forget(self, child: Child) -> None:
-        """It has ended, or another has its place."""
+        """Stop watching a worker that has exited or was replaced."""
         self._blocked.pop(child, None)
         alarm = self._alarms.pop(child, None)
         if alarm is not None:
             self._loop.close_later([alarm])
 
-    def _late(self, child: Child, alarm: int, _: int) -> None:
+    def _on_expiry(self, child: Child, alarm: int, _: int) -> None:
         if not timerfd.has_expired(alarm) or not child.alive:
             return
         if child.killed:
@@ -67,26 +66,26 @@ class Watchdog:
             self.forget(child)
             self._children.replace(child)
             return
-        found = procfs.blocked_syscall(child.pid)
-        if found is not None and found.call in _IDLE:
+        blocked_in = procfs.blocked_syscall(child.pid)
+        if blocked_in is not None and blocked_in.call in _IDLE_CALLS:
             return
-        if found is None or found != self._blocked.get(child):
-            if found is not None:
-                self._blocked[child] = found
-            timerfd.set_timeout(alarm, _LOOK_AGAIN)
+        if blocked_in is None or blocked_in != self._blocked.get(child):
+            if blocked_in is not None:
+                self._blocked[child] = blocked_in
+            timerfd.set_timeout(alarm, _RECHECK_DELAY)
             return
-        timerfd.set_timeout(alarm, _GOING)
-        log.info("%s is blocked in system call %d, with %s", child.role, found.call, found.arguments)
-        program, how = self._whose(child, found)
+        timerfd.set_timeout(alarm, _KILL_TIMEOUT)
+        log.info("%s is blocked in system call %d, with %s", child.role, blocked_in.call, blocked_in.arguments)
+        program, cause = self._find_culprit(child, blocked_in)
         child.kill()
-        self._held_up(child, program, how)
+        self._on_stall(child, program, cause)
 
-    def _whose(self, child: Child, found: procfs.BlockedSyscall) -> tuple[int, str]:
-        """(the program that makes it wait or 0, by what)."""
+    def _find_culprit(self, child: Child, blocked_in: procfs.BlockedSyscall) -> tuple[int, str]:
+        """Return the program that blocks the worker (0 if unknown), and the cause."""
         try:
-            if found.call in _OF_MEMORY:
+            if blocked_in.call in _MEMORY_CALLS:
                 unanswered = waiting_calls.unanswered(self._pending(child))
-                return unanswered.get(found.arguments[0], 0), "reading its memory blocks"
+                return unanswered.get(blocked_in.arguments[0], 0), "reading its memory blocks"
             return waiting_calls.current_program(self._pending(child)), "its sockets or epolls block"
         except OSError as error:
             return 0, os.strerror(error.errno or 0)

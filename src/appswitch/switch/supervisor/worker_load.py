@@ -12,19 +12,19 @@ from appswitch.table import counters
 
 #: Seconds for which a sample counts.
 _WINDOW = 2.0
-#: A rate is taken over at least so many seconds, so that a few calls in an instant are no load.
+#: A rate is measured over at least this many seconds, so that a short burst does not count as load.
 _MIN_INTERVAL = 0.02
 
 
 class WorkerLoad:
-    """`path`: the worker's file of counters."""
+    """Measures the load of the worker whose counters are at `path`."""
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._samples: deque[tuple[float, int]] = deque()
 
     def sample(self) -> float:
-        """Take a sample. Returns the calls per second since the oldest one that counts."""
+        """Take a sample, and return the calls per second since the oldest sample in the window."""
         now = time.monotonic()
         try:
             calls = counters.read(self._path)["traps"]
@@ -37,5 +37,5 @@ class WorkerLoad:
         return (calls - before) / max(now - since, _MIN_INTERVAL)
 
     def reset(self) -> None:
-        """One of its programs has exited, which may have made those calls."""
+        """Discard the samples, because a program that may have made those calls has exited."""
         self._samples.clear()

@@ -1,4 +1,4 @@
-"""The workers that all programs share: which of them run, and which one gets a new program."""
+"""The pool of shared workers: decides which of them run, and which one serves a new program."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from appswitch.model.service import program_of
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.context import Context
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.worker_load import WorkerLoad
 
 log = logging.getLogger("appswitch.supervisor")
@@ -23,45 +23,45 @@ log = logging.getLogger("appswitch.supervisor")
 class WorkerPool:
     """The first `settings.permanent_workers` always run. The others start for a program, and exit when idle."""
 
-    def __init__(self, context: Context, settings: Settings) -> None:
+    def __init__(self, context: SupervisorContext, settings: Settings) -> None:
         self._registry, self._children, self._workers = context.registry, context.children, context.roles.workers
         self._listeners = f"{context.run_dir}/l"
         self._permanent = settings.permanent_workers
         self._loads = [WorkerLoad(context.roles.worker_settings(index).counters) for index in range(settings.workers)]
 
-    def wanted(self, child: Child) -> bool:
-        """Must this worker run? Also answers for fenced ones."""
+    def is_needed(self, child: Child) -> bool:
+        """Return whether this worker, shared or fenced, must be running."""
         index = self._workers.index(child)
         return index < self._permanent or bool(self._registry.programs_of(index))
 
-    def start_wanted(self) -> None:
+    def start_needed(self) -> None:
         for child in self._workers:
-            if self.wanted(child) and not child.alive:
+            if self.is_needed(child) and not child.alive:
                 self._children.start(child)
 
     def count(self) -> int:
-        """The workers that run, or are being restarted."""
-        return sum(child.alive or self.wanted(child) for child in self._workers)
+        """Return the number of workers that are running or restarting."""
+        return sum(child.alive or self.is_needed(child) for child in self._workers)
 
     def retire(self, child: Child) -> None:
-        """It reports that it is idle. It may have been given a program since."""
-        if not self.wanted(child):
+        """Stop a worker that reports being idle, unless it has been given a program since."""
+        if not self.is_needed(child):
             log.debug("%s is idle, and exits", child.role)
             self._children.retire(child)
 
     def sample_load(self) -> None:
-        """A program is about to start: `place` will know what the workers have done in between."""
+        """Sample the load when a program registers, so that `assign` can measure it when the program attaches."""
         for load, child in zip(self._loads, self._workers, strict=False):
             if child.alive:
                 load.sample()
 
-    def left(self, entry: ProgramEntry) -> None:
-        """A program has exited."""
+    def on_program_exit(self, entry: ProgramEntry) -> None:
+        """Reset the load of an exited program's worker."""
         if entry.worker < len(self._loads):
             self._loads[entry.worker].reset()
 
-    def place(self, entry: ProgramEntry) -> int:
-        """The worker for a program that is not attached yet. Starts it if need be."""
+    def assign(self, entry: ProgramEntry) -> int:
+        """Choose the worker for a new program, and start it if necessary."""
         candidates = self._candidates(entry, self._registry.attached())
         running = {index: each for index, each in candidates.items() if self._workers[index].serving}
         startable = {
@@ -74,7 +74,7 @@ class WorkerPool:
         index = placement.choose(running | startable or candidates)
         if index in startable:
             self._children.start(self._workers[index])
-            if running and not self._workers[index].alive:  # no process can be had
+            if running and not self._workers[index].alive:  # the fork failed
                 self._children.dismiss(self._workers[index])
                 return placement.choose(running)
         return index
@@ -105,7 +105,7 @@ class WorkerPool:
         return {index: Candidate(each, self._loads[index].sample() if each else 0) for index, each in residents.items()}
 
     def _listening(self) -> set[int]:
-        """The programs that have a TCP listener. Each has a file, named by the number of its instance."""
+        """Return the programs that have a TCP listener. Each listener has a file, named by its instance number."""
         try:
             return {program_of(int(name, 16)) for name in os.listdir(self._listeners)}
         except OSError:
@@ -113,6 +113,6 @@ class WorkerPool:
 
 
 def _names_called(entry: ProgramEntry) -> set[str]:
-    """The services that a program's options say it will call."""
+    """Return the services that a program will call, according to its options."""
     options = entry.options
-    return {*options.link.values(), *(options.linked(wanted.name) for wanted in options.wait_for)}
+    return {*options.link.values(), *(options.linked(is_needed.name) for is_needed in options.wait_for)}

@@ -1,4 +1,4 @@
-"""The messages that hand a program to the relay and to a worker."""
+"""Builds the messages that attach a program to the relay and to a worker."""
 
 from __future__ import annotations
 

@@ -1,0 +1,75 @@
+"""Holds the descriptors that each worker stores for its replacement, such as its programs' listeners."""
+
+from __future__ import annotations
+
+import os
+from collections import defaultdict
+from functools import partial
+
+from appswitch.channel import messages
+from appswitch.switch.fd_store import with_prefix
+from appswitch.switch.loop import SupervisorLoop
+from appswitch.switch.supervisor.child import Child
+from appswitch.switch.supervisor.children import Children
+from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.supervisor.keeper_link import KeeperLink
+
+
+class WorkerFds:
+    """Stores descriptors by worker index and key. The keeper has a copy of each, under `worker/INDEX/KEY`."""
+
+    def __init__(self, loop: SupervisorLoop, forks: Forks, keeper: KeeperLink, children: Children) -> None:
+        self._loop, self._forks, self._keeper, self._children = loop, forks, keeper, children
+        #: Maps a worker and a key to the program's number and the descriptors.
+        self._items: defaultdict[int, dict[str, tuple[int, list[int]]]] = defaultdict(dict)
+
+    def resume(self) -> None:
+        """Restore the previous supervisor's items."""
+        for key, item in with_prefix(self._keeper.kept, "worker/").items():
+            worker, _, name = key.partition("/")
+            self._items[int(worker)][name] = (item.document["number"], item.fds)
+
+    def store(self, worker: int, key: str, number: int, fds: list[int]) -> None:
+        """Store descriptors of a program, replacing any under the same key."""
+        _, former = self._items[worker].pop(key, (0, []))
+        self._put(worker, key, number, fds)
+        self._loop.close_later(former)
+
+    def forget(self, worker: int, key: str, child: Child) -> None:
+        """Close an item's descriptors, and notify `child` when all copies are closed."""
+        self._keeper.drop(f"worker/{worker}/{key}", partial(self._forgotten, worker, key, child))
+
+    def _forgotten(self, worker: int, key: str, child: Child) -> None:
+        """Close the last copies, now that the keeper has closed its own."""
+        _, fds = self._items[worker].pop(key, (0, []))
+        for fd in fds:
+            os.close(fd)  # at once, because the event loop does not watch it
+        self._forks.after_children_closed(lambda: self._children.send(child, 0, messages.Forgotten(key)))
+
+    def forget_program(self, worker: int, number: int) -> None:
+        """Close the descriptors of an exited program."""
+        for _, fds in self._take(worker, number).values():
+            self._loop.close_later(fds)
+
+    def move(self, number: int, worker: int, to: int) -> None:
+        """Move a program's items to another worker."""
+        for key, (_, fds) in self._take(worker, number).items():
+            self._put(to, key, number, fds)
+
+    def send_to(self, worker: int, child: Child, only: int | None = None) -> None:
+        """Send a new worker its predecessor's items: all of them, or `only` those of one program."""
+        for key, (number, fds) in self._items[worker].items():
+            if only in (None, number):
+                self._children.send(child, number, messages.Keep(key, fds, number))
+
+    def _put(self, worker: int, key: str, number: int, fds: list[int]) -> None:
+        self._items[worker][key] = (number, fds)
+        self._keeper.put(f"worker/{worker}/{key}", {"number": number}, fds)
+
+    def _take(self, worker: int, number: int) -> dict[str, tuple[int, list[int]]]:
+        """Remove and return the items of one program."""
+        items = {key: item for key, item in self._items[worker].items() if item[0] == number}
+        for key in items:
+            del self._items[worker][key]
+            self._keeper.drop(f"worker/{worker}/{key}")
+        return items
