@@ -120,7 +120,7 @@ class SandboxTable:
                     if not key.startswith(prefix):
                         break
                     boxes.append(Sandbox.from_record(*unpack(value)))
-        return [each for each in boxes if each is not None]
+        return [box for box in boxes if box is not None]
 
     def _on_record_changed(
         self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True

@@ -11,7 +11,7 @@ import pytest
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table import turns
-from appswitch.table.claims import BATCH_SIZE as CLAIMS_AT_ONCE
+from appswitch.table.claims import BATCH_SIZE as CLAIMS_BATCH_SIZE
 from appswitch.table.store import BATCH_SIZE, Table
 
 LARGE = 20
@@ -99,7 +99,7 @@ def patient(monkeypatch, meanwhile):
         waited.append(seconds)
         sleep(seconds)
 
-    monkeypatch.setattr(turns, "PATIENCE", 60.0)
+    monkeypatch.setattr(turns, "MAX_WAIT", 60.0)
     monkeypatch.setattr(turns.time, "sleep", once)
     return waited
 
@@ -116,14 +116,14 @@ def serve(process):
     [
         (change, LARGE),
         (lambda table: table.replace_host_rows("c", []), 3),
-        (lambda table: table.apply_host_claims("b", claimed("b", 3 * CLAIMS_AT_ONCE)), 3),
+        (lambda table: table.apply_host_claims("b", claimed("b", 3 * CLAIMS_BATCH_SIZE)), 3),
         (lambda table: table.set_own_name("me"), 4),
         (lambda table: table.set_members({f"m{n}": {} for n in range(3 * BATCH_SIZE)}), 3),
     ],
 )
 def test_a_large_change_waits_for_who_waits(table, tmp_path, monkeypatch, change, transactions):
     table.replace_host_rows("c", [dataclasses.replace(service(n), host="c") for n in range(3 * BATCH_SIZE)])
-    for number in range(2 * CLAIMS_AT_ONCE):
+    for number in range(2 * CLAIMS_BATCH_SIZE):
         vip = number.to_bytes(16, "big")
         table.set_claims(vip, [Claim(f"n{number}", vip, 1)])
     with another(SLOW, tmp_path) as process:
@@ -152,7 +152,7 @@ def test_without_the_announcement_it_would_be_overtaken_by_all_of_it(table, tmp_
 
 def test_a_writer_is_overtaken_once_at_most(table, tmp_path, monkeypatch):
     """By the transaction that began before it said that it waits, and the one whose author had looked just before."""
-    monkeypatch.setattr(turns, "PATIENCE", 60.0)
+    monkeypatch.setattr(turns, "MAX_WAIT", 60.0)
     with another(OFTEN, tmp_path, 300) as process:
         assert process.stdout.readline() == "writes\n"
         while process.poll() is None:
