@@ -69,7 +69,7 @@ def test_a_host_that_misses_a_change_of_keys_is_named(
     def request(message) -> dict:
         return {"result": asyncio.run(changes.answer(message.action, message.key, force=False))}
 
-    monkeypatch.setattr(key_changes, "SPREAD", 0)
+    monkeypatch.setattr(key_changes, "CONFIRM_TIMEOUT", 0)
     monkeypatch.setattr(key, "connect_switch", lambda *_, **__: nullcontext(SimpleNamespace(request=request)))
     assert key.main(options.read(key.COMMAND, ["use", key_name(b"n" * 32)])) == 3
     assert "not confirmed the change: silent" in capfd.readouterr().err

@@ -114,7 +114,7 @@ def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
     b.hear(a.mirror.changed([]))
     assert b.table.relay("a") == place
     b.start(2)  # a new router
-    b.mirror.disinherit()
+    b.mirror.drop_stale_rows()
     b.write()
     assert b.table.relay("a") is None
     b.mirror.alive("a")
@@ -161,7 +161,7 @@ def test_the_rows_of_hosts_unheard_of_go_in_the_end(hosts):
     b.start(2)
     b.write()
     assert len(b.remote()) == 1
-    b.mirror.disinherit()
+    b.mirror.drop_stale_rows()
     b.write()
     assert b.remote() == []
 

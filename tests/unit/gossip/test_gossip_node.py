@@ -104,7 +104,7 @@ def test_a_cluster_that_is_too_large_is_refused_for_that() -> None:
         async with started(*(settings(name) for name in "abc"), small) as [a, b, c, d]:
             for peer in (b, c):
                 await peer.join([a.where])
-            with pytest.raises(joining.Failure, match="this host cannot join: the cluster has 4 members, and"):
+            with pytest.raises(joining.JoinError, match="this host cannot join: the cluster has 4 members, and"):
                 await joining.join(d, [a.where], "small")
             assert d.notes.counts["gossip_full"] == 1
 

@@ -38,7 +38,7 @@ class Family(NamedTuple):
 
     name: str
     kind: str
-    meaning: str
+    help_text: str
     samples: list[Sample]
 
 
@@ -102,8 +102,8 @@ def families(status: Row, members: list[Row], services: list[Row], totals: list[
     ]
 
 
-def _gauge(name: str, meaning: str, value: float) -> Family:
-    return Family(name, "gauge", meaning, [Sample({}, value)])
+def _gauge(name: str, help_text: str, value: float) -> Family:
+    return Family(name, "gauge", help_text, [Sample({}, value)])
 
 
 def _switch_metrics(status: Row) -> Iterator[Family]:
@@ -171,12 +171,14 @@ def _histogram(row: Row) -> Iterator[Sample]:
 
 def _counter_metrics(counts: Mapping[str, int]) -> Iterator[Family]:
     ungrouped = dict(DESCRIPTIONS)
-    for name, meaning, label, sources in _COUNTER_GROUPS:
-        yield Family(name, "counter", meaning, [Sample({label: value}, counts[key]) for value, key in sources.items()])
+    for name, help_text, label, sources in _COUNTER_GROUPS:
+        yield Family(
+            name, "counter", help_text, [Sample({label: value}, counts[key]) for value, key in sources.items()]
+        )
         for key in sources.values():
             del ungrouped[key]
-    for name, meaning in ungrouped.items():
-        yield Family(name, "counter", f"{meaning[0].upper()}{meaning[1:]}.", [Sample({}, counts[name])])
+    for name, help_text in ungrouped.items():
+        yield Family(name, "counter", f"{help_text[0].upper()}{help_text[1:]}.", [Sample({}, counts[name])])
 
 
 def media_type(accept: str) -> str:
@@ -191,7 +193,7 @@ def render(metrics: list[Family], content_type: str) -> str:
         base = f"appswitch_{family.name}"
         series = f"{base}_total" if family.kind == "counter" else base
         name = base if content_type == OPENMETRICS else series
-        lines += [f"# HELP {name} {family.meaning}", f"# TYPE {name} {family.kind}"]
+        lines += [f"# HELP {name} {family.help_text}", f"# TYPE {name} {family.kind}"]
         if content_type == OPENMETRICS and (unit := base.rpartition("_")[2]) in ("seconds", "ratio"):
             lines.append(f"# UNIT {name} {unit}")
         for labels, value, suffix in family.samples:

@@ -103,7 +103,7 @@ class ApiRoute:
         return f"{{{parameter.name}}}" in self.path
 
 
-def _forward(build: Callable[..., ControlRequest], transform: Callable[[Any], Any] = lambda found: found) -> Handler:
+def _forward(build: Callable[..., ControlRequest], transform: Callable[[Any], Any] = lambda result: result) -> Handler:
     """Return a handler that builds a control request from the arguments, sends it, and transforms the result."""
     return lambda ask, arguments: transform(ask(build(**arguments)))
 

@@ -1,6 +1,7 @@
-"""The router: this host's member of the cluster, a process of its own with an asyncio loop.
+"""The router: the process that represents this host in the cluster. It runs an asyncio loop and carries no traffic.
 
-`router` starts gossip and connects the parts; `cluster_joiner` joins through the seeds. `replication` exchanges rows of
-the service table with other hosts. `cluster_keys` applies the keys that `key_changes` and `key_renewal` choose. The
-router reads and writes the table, and takes orders only from the supervisor, through `supervisor_channel`.
+`router` starts gossip and connects the components; `cluster_joiner` joins through the seeds. `replication` exchanges
+rows of the service table with other hosts, once `policy_gate` allows it. `cluster_keys` applies the keys that
+`key_changes` and `key_renewal` choose. `secure/` adds certificates and a tunnel. The router reads and writes the table,
+and takes commands only from the supervisor, through `supervisor_channel`.
 """

@@ -1,4 +1,8 @@
-"""Joins the cluster through its seeds, and retries the seeds that did not answer."""
+"""Joins the cluster through its seeds, the addresses of known members, and retries the seeds that did not answer.
+
+The router uses it at startup and for `appswitch join`. A join is complete only when the cluster's policy is in force on
+this host (`policy_gate`).
+"""
 
 from __future__ import annotations
 
@@ -9,7 +13,7 @@ from typing import Any
 
 from appswitch.model import tunnel
 from appswitch.switch.membership import Address, Membership
-from appswitch.switch.router.joining import Failure, Unreachable, join, reconnect
+from appswitch.switch.router.joining import JoinError, Unreachable, join, reconnect
 from appswitch.switch.router.members import Members
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
@@ -20,7 +24,7 @@ _RETRY_TIMEOUT = 6.0
 
 
 class ClusterJoiner:
-    """`spawn` runs a coroutine in the background."""
+    """The seeds of this host, and the steps to join through them. `spawn` runs a coroutine in the background."""
 
     def __init__(
         self,
@@ -37,10 +41,14 @@ class ClusterJoiner:
         self.tunnel: SecureMember | None = None
 
     def is_isolated(self) -> bool:
+        """Return whether this host knows of other members but reaches none."""
         return bool(self.seeds) and not self._members.others()
 
     async def join(self, seeds: list[Address], *, rejoin: bool) -> None:
-        """Join through any seed, and wait for the policy. With `rejoin`, all seeds may be down. Raises Failure."""
+        """Join through any seed, and wait for the policy. Raises JoinError on failure.
+
+        With `rejoin`, unreachable seeds are not an error: they are retried in the background.
+        """
         started_at = asyncio.get_running_loop().time()
         if self.tunnel:
             seeds = self.tunnel.seeds()
@@ -51,17 +59,18 @@ class ClusterJoiner:
         except Unreachable:
             if not rejoin and self.tunnel:
                 port = tunnel.port_beside(self._settings.gossip_port)
-                raise Failure(
+                raise JoinError(
                     f"no member answers through the tunnel: allow UDP to port {port} of the hosts, and all input on "
                     f"{tunnel.DEVICES}, then repeat this"
                 ) from None
             if not rejoin:
                 raise
-            if new := [seed for seed in seeds if seed not in self.seeds]:
-                self.seeds = [*self.seeds, *new]
-                self._spawn(reconnect(self._members.node, new, self._replication.announce))
+            if new_seeds := [seed for seed in seeds if seed not in self.seeds]:
+                self.seeds = [*self.seeds, *new_seeds]
+                self._spawn(reconnect(self._members.node, new_seeds, self._replication.announce))
 
     async def _contact(self, seeds: list[Address], *, retry: bool) -> bool:
+        """Try the seeds, twice with `retry`. Return False if this host is the only seed."""
         node, name = self._members.node, self._settings.name
         if retry:
             with suppress(Unreachable):

@@ -1,4 +1,4 @@
-"""Applies the cluster's key ring on this host.
+"""Applies the cluster's key ring, the shared secrets that protect traffic between hosts, on this host.
 
 Gossip uses a new ring immediately. The supervisor saves it, passes it to the workers, and then confirms it. Only after
 that does this host announce the ring to the others.
@@ -31,7 +31,10 @@ log = logging.getLogger("appswitch.router")
 
 
 class ClusterKeys:
-    """`send` reaches the supervisor. `is_isolated` says whether this host knows of other members, but reaches none."""
+    """Connects `KeyChanges` and `KeyRenewal` to gossip, replication and the supervisor.
+
+    `send` sends to the supervisor. `is_isolated` returns whether this host knows of other members but reaches none.
+    """
 
     def __init__(
         self,
@@ -54,12 +57,13 @@ class ClusterKeys:
             self.changes,
             sealed=lambda: members.node.sealed,
             hosts=lambda: sum(member.state != MemberState.LEFT for member in members.node.members()),
-            apart=is_isolated,
-            keep=lambda counts: send(messages.WearChanged(counts)),
-            tell=lambda key, count: replication.spread(mirror.set_key_usage(key, count)),
+            is_isolated=is_isolated,
+            save=lambda counts: send(messages.WearChanged(counts)),
+            broadcast=lambda key, count: replication.broadcast(mirror.set_key_usage(key, count)),
         )
 
     def gossip_keys(self) -> tuple[bytes, ...]:
+        """Derive the gossip's encryption keys from the ring's secrets."""
         return tuple(keys.derive(secret, keys.GOSSIP) for secret in self.changes.ring.secrets)
 
     def adopt(self, ring: Ring) -> None:
@@ -70,8 +74,8 @@ class ClusterKeys:
     def on_confirmed(self, ring: Ring) -> None:
         """Announce a ring that every process of this host now uses."""
         if self._mirror.rings.get(self._host) != ring:
-            self._replication.spread(self._mirror.set_ring(ring))
-            self.changes.look_again()
+            self._replication.broadcast(self._mirror.set_ring(ring))
+            self.changes.recheck()
 
     async def answer(self, request: messages.KeyRequest, trust: Trust) -> None:
         """Carry out `appswitch key`, and send the reply to the supervisor."""
@@ -85,6 +89,7 @@ class ClusterKeys:
         self._send(messages.KeyReply(request.number, reply))
 
     def _apply(self, ring: Ring) -> None:
+        """Start to use a changed ring in gossip, and pass it to the supervisor."""
         log.info("the cluster's keys: %s; the first is primary", ", ".join(ring.names))
         events.add(self._table_path, of_keys(self._key_names, ring.names))
         self._key_names = ring.names

@@ -1,6 +1,7 @@
-"""The cluster's key seals so many packets and no more: they are counted, and another key comes in time.
+"""Rotates the cluster's primary key automatically, before it reaches the limit of packets that it may safely encrypt.
 
-The key that was replaced still opens, so that hosts that were away, and tokens that were given out, get in as before.
+cluster/key_usage.py estimates the count. The old key stays in the ring for decryption, so that hosts that were down,
+and join tokens that were already issued, still work.
 """
 
 from __future__ import annotations
@@ -16,76 +17,78 @@ from appswitch.switch.router.key_changes import KeyChanges
 
 log = logging.getLogger("appswitch.router")
 
-_LOOK = 1.0
-#: All hosts find out at about the same time: each waits for a part of so many seconds, and then one has done it.
-_TURN = 5.0
-#: Seconds until it is tried again.
-_AGAIN = 60.0
+_POLL_INTERVAL = 1.0
+#: All hosts reach the limit at about the same time. Each waits a random part of these seconds, so that one goes first.
+_MAX_JITTER = 5.0
+#: Seconds until a failed rotation is retried.
+_RETRY_INTERVAL = 60.0
 
 
 class KeyRenewal:
-    """`sealed`: how many packets this host has sealed since its start; `hosts`: how many there are.
+    """Counts the packets that this host encrypts, and rotates the key when that is due.
 
-    `apart`: whether this host knows that there are others, and sees none; `keep` and `tell`: see `Wear`.
+    `sealed` returns this host's count since its start, and `hosts` the size of the cluster. `is_isolated` returns
+    whether this host knows of other members but reaches none. `save` and `broadcast` take the counts of `KeyUsage`.
     """
 
     def __init__(
         self,
-        wear: KeyUsage,
+        usage: KeyUsage,
         key_changes: KeyChanges,
         sealed: Callable[[], int],
         hosts: Callable[[], int],
-        apart: Callable[[], bool],
-        keep: Callable[[dict[str, int]], None],
-        tell: Callable[[str, int], None],
+        is_isolated: Callable[[], bool],
+        save: Callable[[dict[str, int]], None],
+        broadcast: Callable[[str, int], None],
     ) -> None:
-        self._wear, self._key_changes, self._sealed, self._hosts = wear, key_changes, sealed, hosts
-        self._apart, self._keep, self._tell = apart, keep, tell
+        self._usage, self._key_changes, self._sealed, self._hosts = usage, key_changes, sealed, hosts
+        self._is_isolated, self._save, self._broadcast = is_isolated, save, broadcast
         self._counted = 0
 
     async def run(self) -> None:
-        """Attend to it from now on."""
+        """Check the key's usage periodically, until cancelled."""
         loop = asyncio.get_running_loop()
-        next_try, alone_until = 0.0, loop.time() + _AGAIN
+        next_try, grace_until = 0.0, loop.time() + _RETRY_INTERVAL
         while True:
-            self._count()
-            soon = self._apart() and loop.time() < alone_until  # it has just begun to look for the others
-            if self._is_due() and loop.time() >= next_try and not soon:
-                await asyncio.sleep(random.uniform(0, _TURN))
+            self._update_usage()
+            in_grace = self._is_isolated() and loop.time() < grace_until  # it may still find the others
+            if self._is_due() and loop.time() >= next_try and not in_grace:
+                await asyncio.sleep(random.uniform(0, _MAX_JITTER))
                 if self._is_due():
                     await self._renew()
-                next_try = loop.time() + _AGAIN
-            await asyncio.sleep(_LOOK)
+                next_try = loop.time() + _RETRY_INTERVAL
+            await asyncio.sleep(_POLL_INTERVAL)
 
-    def heard(self, key: str, count: int) -> None:
-        """Another host has counted so many packets of a key."""
+    def merge_count(self, key: str, count: int) -> None:
+        """Merge another host's packet count for a key."""
         if self._key_changes.ring.has(key):
-            self._wear.merge(key, count)
+            self._usage.merge(key, count)
 
-    def _count(self) -> None:
+    def _update_usage(self) -> None:
+        """Add the packets sealed since the last call, and save or broadcast the counts if that is due."""
         key, hosts, sealed = self._key_changes.ring.primary, self._hosts(), self._sealed()
-        self._wear.add(key, sealed - self._counted, hosts)
+        self._usage.add(key, sealed - self._counted, hosts)
         self._counted = sealed
-        if (kept := self._wear.to_save(hosts)) is not None:
-            self._keep({name: count for name, count in kept.items() if self._key_changes.ring.has(name)})
-        if (count := self._wear.to_broadcast(key)) is not None:
-            self._tell(key, count)
+        if (counts := self._usage.to_save(hosts)) is not None:
+            self._save({name: count for name, count in counts.items() if self._key_changes.ring.has(name)})
+        if (count := self._usage.to_broadcast(key)) is not None:
+            self._broadcast(key, count)
 
     def _is_due(self) -> bool:
-        return self._wear.count_of(self._key_changes.ring.primary) >= RENEWAL
+        return self._usage.count_of(self._key_changes.ring.primary) >= RENEWAL
 
     async def _renew(self) -> None:
-        worn = self._key_changes.ring.primary
+        old_key = self._key_changes.ring.primary
         try:
-            if self._apart():
+            if self._is_isolated():
                 raise KeyRefused("no other host of the cluster is up")
             await self._key_changes.renew()
-            log.info("key %s has reached its usage limit, and was rotated", worn)
+            log.info("key %s has reached its usage limit, and was rotated", old_key)
         except KeyRefused as error:
             log.warning(
                 "key %s has used %d %% of its encryption limit, and could not be rotated (%s): fix that, or "
                 "rotate it with `appswitch key add`, then `appswitch key use`",
-                worn,
-                100 * self._wear.count_of(worn) // LIMIT,
+                old_key,
+                100 * self._usage.count_of(old_key) // LIMIT,
                 error,
             )

@@ -1,4 +1,7 @@
-"""The cluster's members as the router sees them: for its own use, for the table, and to find them after a restart."""
+"""The router's view of the cluster's members: those that gossip knows, and those missing since this host restarted.
+
+It writes the member list into the service table, and has the supervisor save the addresses needed to rejoin.
+"""
 
 from __future__ import annotations
 
@@ -16,12 +19,12 @@ from appswitch.switch.router import absent_members
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.table.store import Table
 
-#: Addresses that the supervisor saves.
-_REMEMBERED = 8
+#: The maximum number of addresses that the supervisor saves as seeds.
+_MAX_SAVED_ADDRESSES = 8
 
 
 class Members:
-    """`save` passes what must survive a restart to the supervisor."""
+    """The member list. `save` sends the supervisor what must survive a restart. The router sets `node`."""
 
     node: Node
 
@@ -33,49 +36,52 @@ class Members:
         trust: Trust,
         save: Callable[[messages.MembersChanged], None],
     ) -> None:
-        self._own, self._mirror, self._trust, self._save = settings.name, mirror, trust, save
+        self._own_name, self._mirror, self._trust, self._save = settings.name, mirror, trust, save
         self.listing = MemberList(table, settings.name, table.directory)
         self.listing.tunnel_of = lambda name: trust.member.describe(name) if trust.member else None
         self._saved_addresses: list[Address] = []
         self._saved_peers = list(settings.peers)
         self.absent = absent_members.AbsentMembers(table.records, self._saved_peers)
-        #: Whether members that have not answered since the start count as failed yet.
+        #: Whether members that have not answered since the start are already listed as failed.
         self.lists_absent = False
 
     def all(self) -> list[Member]:
-        """Those that gossip knows, and as failed those that it has not found since the start."""
+        """Return the members that gossip knows and, marked as failed, those not found since the start."""
         known = self.node.members()
         return known + self._missing(known) if self.lists_absent else known
 
     def others(self) -> list[Member]:
-        """The live ones."""
-        return [member for member in self.node.members() if member.name != self._own and member.reachable]
+        """Return the other members that are alive."""
+        return [member for member in self.node.members() if member.name != self._own_name and member.reachable]
 
     def addresses(self, members: Iterable[Member] | None = None) -> list[Address]:
-        """Where these, or all live ones, are outside any tunnel."""
+        """Return the addresses outside any tunnel of `members`, by default of all other live ones."""
         members = self.others() if members is None else members
         if secure := self._trust.enforced:
             return secure.outer_addresses([member.name for member in members])
-        if self._trust.member:  # during a conversion, some gossip in the tunnel already
+        if self._trust.member:  # during a conversion to a secure cluster, some already gossip in the tunnel
             members = [member for member in members if not tunnel.is_tunnel_address(member.address)]
         return [(member.address, member.port) for member in members]
 
     def write(self, foreign: Iterable[Member]) -> None:
-        """Bring the table and the saved addresses up to date. `foreign`: Serf's members."""
+        """Update the table and the saved addresses. `foreign` are the members of a Serf cluster."""
         self.listing.write(self.all(), self._mirror, foreign)
-        live, known = self.addresses()[:_REMEMBERED], self.node.members()
+        live, known = self.addresses()[:_MAX_SAVED_ADDRESSES], self.node.members()
         standby = {
-            one.name for one in known if one.state == MemberState.LEFT and self._mirror.last_seen(one.name).standby
+            member.name
+            for member in known
+            if member.state == MemberState.LEFT and self._mirror.last_seen(member.name).standby
         }
-        self.absent.report_standby(standby - {self._own})
-        peers = absent_members.to_save(known + self._missing(known), self._own, standby)
+        self.absent.report_standby(standby - {self._own_name})
+        peers = absent_members.to_save(known + self._missing(known), self._own_name, standby)
         if (live and set(live) != set(self._saved_addresses)) or peers != self._saved_peers:
             self._saved_addresses, self._saved_peers = live, peers
             self._save(messages.MembersChanged(live, peers))
 
     def _missing(self, known: list[Member]) -> list[Member]:
+        """Return the absent members. In a secure cluster, only certified ones count, at their tunnel addresses."""
         secure, absent = self._trust.enforced, self.absent.as_failed(known, self.node.departed())
         if secure is None:
             return absent
         hosts = secure.ledger.members
-        return [replace(one, address=hosts[one.name].address) for one in absent if one.name in hosts]
+        return [replace(member, address=hosts[member.name].address) for member in absent if member.name in hosts]

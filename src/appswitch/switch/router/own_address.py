@@ -1,4 +1,4 @@
-"""Where this host is for the other members of its cluster, as the kernel tells and changes it."""
+"""Finds the address at which other members reach this host, and follows its changes through netlink notifications."""
 
 from __future__ import annotations
 
@@ -15,74 +15,75 @@ from appswitch.switch.membership import Address, HostAddresses, Membership
 
 log = logging.getLogger("appswitch.router")
 
-NOWHERE = HostAddresses("", "")
-#: Seconds between looks for an address while there is none, should the kernel's word be lost.
-_LOOK = 5.0
-#: The same after it has lost one. The route to the members may come later than the next address.
+NO_ADDRESS = HostAddresses("", "")
+#: Seconds between checks while waiting for the first address, in case a notification is lost.
+_POLL_INTERVAL = 5.0
+#: Seconds between checks after the address was lost. The route to the members may appear later than a new address.
 _RETRY_INTERVAL = 1.0
-_DATAGRAM = 1 << 16
+_RECV_SIZE = 1 << 16
 
 
 class OwnAddress:
-    """`here` is NOWHERE while this host has no address that will do. It never changes its family."""
+    """This host's address. `here` is NO_ADDRESS while there is no usable one. The address family never changes."""
 
     def __init__(self, settings: Membership) -> None:
         self._settings = settings
-        self._watched: socket.socket | None = None
-        self._last = ""  # the host's own address that was used last
+        self._netlink: socket.socket | None = None
+        self._last_bind = ""  # the local address that was used last
         self._retry: asyncio.TimerHandle | None = None
-        self.here = NOWHERE
+        self.here = NO_ADDRESS
 
     async def find(self, *, wait: Callable[[], bool]) -> None:
-        """Find it for the first time, waiting for an address as long as `wait` says so. SwitchError."""
-        with addresses.watch() as watched:
+        """Find the first address, waiting for one as long as `wait` returns True. Raises SwitchError otherwise."""
+        with addresses.watch() as netlink:
             while True:
                 try:
                     self.here = membership.choose_addresses(self._settings)
-                    self._last = self.here.bind
+                    self._last_bind = self.here.bind
                     return
                 except SwitchError as error:
                     if not wait():
                         raise
                     log.warning("waiting for an address: %s", error)
                 try:
-                    async with asyncio.timeout(_LOOK):
-                        await asyncio.get_running_loop().sock_recv(watched, _DATAGRAM)
+                    async with asyncio.timeout(_POLL_INTERVAL):
+                        await asyncio.get_running_loop().sock_recv(netlink, _RECV_SIZE)
                 except TimeoutError:
                     pass
 
     @property
-    def any(self) -> str:
-        """The wildcard address of its family."""
-        return "::" if ":" in self._last else "0.0.0.0"
+    def wildcard(self) -> str:
+        """The wildcard address of the address family in use."""
+        return "::" if ":" in self._last_bind else "0.0.0.0"
 
-    def watch(self, members: Callable[[], list[Address]], changed: Callable[[], None]) -> None:
-        """Call back at each change from now on; `members` are those that this host must reach, if it is in doubt."""
-        self._watched = addresses.watch()
-        asyncio.get_running_loop().add_reader(self._watched, self._look, members, changed)
+    def watch(self, members: Callable[[], list[Address]], on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the address changes. `members` returns the addresses that it must reach."""
+        self._netlink = addresses.watch()
+        asyncio.get_running_loop().add_reader(self._netlink, self._refresh, members, on_change)
 
-    def _look(self, members: Callable[[], list[Address]], changed: Callable[[], None]) -> None:
-        assert self._watched is not None
+    def _refresh(self, members: Callable[[], list[Address]], on_change: Callable[[], None]) -> None:
+        """Drain the notifications, and choose the address again."""
+        assert self._netlink is not None
         try:
-            while self._watched.recv(_DATAGRAM):
+            while self._netlink.recv(_RECV_SIZE):
                 pass
         except OSError:
-            pass  # all read; or some were lost, which is the same here
+            pass  # all were read, or some were lost, which makes no difference here
         if self._retry is not None:
             self._retry.cancel()
         settings = self._settings
         if not settings.interface:
             settings = replace(settings, seeds=tuple(members()))
         try:
-            found = membership.choose_addresses(settings, self._last)
-            self._last = found.bind
+            current = membership.choose_addresses(settings, self._last_bind)
+            self._last_bind = current.bind
         except SwitchError as error:
-            if self.here != NOWHERE:
+            if self.here != NO_ADDRESS:
                 log.warning("this host has lost its address: %s", error)
-            found = NOWHERE
-            self._retry = asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._look, members, changed)
-        if found != self.here:
-            if found != NOWHERE:
-                log.info("this host is at %s now", found.address)
-            self.here = found
-            changed()
+            current = NO_ADDRESS
+            self._retry = asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._refresh, members, on_change)
+        if current != self.here:
+            if current != NO_ADDRESS:
+                log.info("this host is at %s now", current.address)
+            self.here = current
+            on_change()

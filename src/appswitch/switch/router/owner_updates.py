@@ -1,4 +1,8 @@
-"""Has the mirror check other hosts' rows again when the policy's owners change."""
+"""Checks other hosts' rows again whenever the policy's `[[owner]]` entries change.
+
+These entries reserve names and addresses for certain users and hosts. The mirror (cluster/mirror.py), which writes
+other hosts' rows into the service table, leaves out the rows that violate them.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +19,7 @@ _RETRY_INTERVAL = 1.0
 
 
 async def follow_owners(table: Table, mirror: Mirror, on_written: Callable[[], None]) -> None:
-    """Runs until it is cancelled. `on_written` is called after rows have been written."""
+    """Watch the policy and update the rows until cancelled. `on_written` is called after rows have been written."""
     loop, changed = asyncio.get_running_loop(), asyncio.Event()
     with closing(changes.Watcher(table.directory, changes.ACCESS)) as watcher:
         while True:
@@ -32,6 +36,7 @@ async def follow_owners(table: Table, mirror: Mirror, on_written: Callable[[], N
 
 
 async def _write(mirror: Mirror) -> None:
+    """Write all pending rows, yielding to the loop between batches and retrying while the table is full."""
     while True:
         while mirror.write():
             await asyncio.sleep(0)

@@ -1,8 +1,8 @@
 """Keeps a host that joins or restarts out of cluster traffic until it enforces the cluster's policy.
 
-While the gate is closed, the mirror exchanges no services, gateways or relay addresses. Nobody can connect in either
-direction, and clients see what they would see if the host were still down: they fail over, or `--wait-for` waits.
-The state is a record in the table, so it survives a restart of the router.
+While the gate is closed, the mirror (cluster/mirror.py) exchanges no services, gateways or relay addresses with other
+hosts. No connection is possible in either direction, and clients behave as if the host were still down: they fail over,
+or `--wait-for` waits. The state is a record in the service table, so it survives a restart of the router.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from contextlib import suppress
 from appswitch.cluster.mirror import Mirror
 from appswitch.model.policy.versions import PeerVersion, is_synced
 from appswitch.switch.policy import exchange
-from appswitch.switch.router.joining import Failure
+from appswitch.switch.router.joining import JoinError
 from appswitch.switch.router.owner_updates import follow_owners
 from appswitch.switch.router.replication import Replication
 from appswitch.table.policy import USERS
@@ -23,17 +23,17 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.router")
 
-#: Seconds until `up` or `join` stops waiting for the policy. Below the supervisor's timeout.
+#: Seconds until `up` or `join` stops waiting for the policy. This is less than the supervisor's timeout.
 SYNC_TIMEOUT = 16.0
 #: Seconds that `up` waits for a first answer from the remembered members.
 CONTACT_TIMEOUT = 2.0
 _RETRY_INTERVAL = 1.0
 #: The kinds of records that pass a closed gate.
-_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
+_UNGATED_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
 
 
 class PolicyGate:
-    """`cluster` is the cluster's label. `starting` is False if this router replaces one that ended."""
+    """The gate of this host. `cluster` is the cluster's label. `starting` is False if only the router has restarted."""
 
     def __init__(self, table: Table, mirror: Mirror, replication: Replication, cluster: str, starting: bool) -> None:
         self._table, self._mirror, self._replication, self._cluster = table, mirror, replication, cluster
@@ -44,23 +44,23 @@ class PolicyGate:
         replication.on_written = self._changed.set
 
     def begin(self, *, has_seeds: bool) -> None:
-        """Call before anything is gossiped."""
+        """Close the gate if this host must sync first. Call this before anything is gossiped."""
         self._is_founding = self._is_starting and not has_seeds
         if self._is_starting:
             exchange.set_syncing(self._table, has_seeds)
         if exchange.is_syncing(self._table):
-            self._mirror.restrict(_KINDS)
+            self._mirror.restrict(_UNGATED_KINDS)
         else:
             self._contacted.set()
 
     def seeds_tried(self) -> None:
-        """Every known member has answered or timed out once."""
+        """Note that every known member has answered or timed out once."""
         self._tried_all_seeds = True
         self._contacted.set()
         self._changed.set()
 
     async def run(self) -> None:
-        """Open the gate when the policy is synced, and keep the table's rows in line with its owners."""
+        """Open the gate when the policy is synced, and keep the table's rows consistent with the policy's owners."""
         await asyncio.gather(self._sync(), follow_owners(self._table, self._mirror, self._changed.set))
 
     async def _sync(self) -> None:
@@ -83,6 +83,7 @@ class PolicyGate:
         self._done.set()
 
     async def _open(self) -> None:
+        """Open the gate, and wait until the rows that were held back are written."""
         while exchange.is_syncing(self._table):
             try:
                 exchange.set_syncing(self._table, False)
@@ -94,10 +95,11 @@ class PolicyGate:
         await self._changed.wait()
 
     def _is_ready(self) -> bool:
-        own = exchange.head_of(self._table)
+        """Return whether this host's policy is up to date with that of the members it knows."""
+        own_head = exchange.head_of(self._table)
         if not exchange.is_syncing(self._table):
-            # A founder's policy must be the cluster's before anybody can join.
-            return not self._is_founding or own.current is None or own.cluster == self._cluster
+            # A founder's policy must be marked as the cluster's before another host can join.
+            return not self._is_founding or own_head.current is None or own_head.cluster == self._cluster
         if not self._replication.has_merged:
             return False
         self._contacted.set()
@@ -108,7 +110,7 @@ class PolicyGate:
             PeerVersion(heads[host].current if host in heads else None, exchange.is_syncing(self._table, host))
             for host in self._replication.known_hosts()
         ]
-        current = own.current if own.cluster == self._cluster else None
+        current = own_head.current if own_head.cluster == self._cluster else None
         return is_synced(current, peers, tried_all=self._tried_all_seeds)
 
     async def wait(self) -> None:
@@ -122,13 +124,13 @@ class PolicyGate:
                 async with asyncio.timeout_at(self._deadline):
                     await self._done.wait()
 
-    async def require(self, began: float) -> None:
-        """Wait until the policy is synced. Raises Failure `SYNC_TIMEOUT` after `began`, by the loop's clock."""
+    async def require(self, started_at: float) -> None:
+        """Wait until the policy is synced. Raises JoinError `SYNC_TIMEOUT` seconds after `started_at` (loop time)."""
         self.seeds_tried()
         try:
-            async with asyncio.timeout_at(began + SYNC_TIMEOUT):
+            async with asyncio.timeout_at(started_at + SYNC_TIMEOUT):
                 await self._done.wait()
         except TimeoutError:
             failure = exchange.head_of(self._table).failure
             cause = failure.text if failure else "did not load it in time: see `appswitch logs`, and try again"
-            raise Failure(f"a member must enforce the cluster's policy, but this host {cause}") from None
+            raise JoinError(f"a member must enforce the cluster's policy, but this host {cause}") from None

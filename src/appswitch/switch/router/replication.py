@@ -1,6 +1,8 @@
-"""What the members of the cluster tell each other of their rows: the gossip's delegate, around the mirror.
+"""Replicates rows of the service table between hosts, by connecting gossip to the mirror.
 
-Here the replica's messages meet the gossip, the table and the clock. Everything happens in the router's loop.
+The mirror (cluster/mirror.py) finds changes in this host's rows and writes other hosts' rows. Its replica numbers the
+updates, and `Repair` decides when to fetch missing ones. This module adds the I/O and timers, in the router's loop. A
+*poke* is a datagram in which a local process lists the table keys that it has changed.
 """
 
 from __future__ import annotations
@@ -23,16 +25,18 @@ from appswitch.table import poke
 
 log = logging.getLogger("appswitch.router")
 
-#: Seconds after a poke until everything is compared, for what other pokes may have failed to tell.
-_COMPARE = 1.0
+#: Seconds from a poke to a full comparison of the table, which catches the changes of lost pokes.
+_COMPARE_DELAY = 1.0
 #: Seconds between attempts to write rows into a full table.
 _RETRY_INTERVAL = 1.0
-_DATAGRAM = 1 << 16
+_RECV_SIZE = 1 << 16
 
 
 class Replication:
-    """`refuse` counts what was not right, `start` begins work in the loop; `changed` is told of members, after the
-    replica.
+    """The gossip node's delegate: broadcasts local changes, and applies those of other hosts.
+
+    `others` returns the other live members. `count_refusal` counts a malformed update, and `spawn` runs a coroutine in
+    the background. `on_member_change` is called after the mirror has handled a membership event.
     """
 
     node: Node
@@ -41,11 +45,17 @@ class Replication:
         self,
         mirror: Mirror,
         others: Callable[[], list[Member]],
-        refuse: Callable[[], None],
-        start: Callable[[Coroutine[Any, Any, object]], None],
-        changed: Callable[[Member, MemberEvent], None],
+        count_refusal: Callable[[], None],
+        spawn: Callable[[Coroutine[Any, Any, object]], None],
+        on_member_change: Callable[[Member, MemberEvent], None],
     ) -> None:
-        self._mirror, self._others, self._refuse, self._start, self._changed = mirror, others, refuse, start, changed
+        self._mirror, self._others, self._count_refusal, self._spawn, self._on_member_change = (
+            mirror,
+            others,
+            count_refusal,
+            spawn,
+            on_member_change,
+        )
         self._writing = self._comparing = self._retrying = False
         #: Whether another member's state has been received.
         self.has_merged = False
@@ -53,23 +63,23 @@ class Replication:
         self.on_written: Callable[[], None] = lambda: None
         self._repair = Repair(mirror.replica, random.Random(), lambda: [member.name for member in others()])
         self._repair_timer: asyncio.TimerHandle | None = None
-        self._first_news: list[bytes] = []  # what was told to nobody yet
+        self._first_broadcasts: list[bytes] = []  # the first broadcasts, kept until another member can receive them
         self._first_epoch = 0
 
     def begin(self) -> None:
-        """Find what this host has to tell."""
-        self._first_news, self._first_epoch = self._mirror.publish_all(), self._mirror.replica.epoch
+        """Read this host's rows, and prepare the first broadcasts."""
+        self._first_broadcasts, self._first_epoch = self._mirror.publish_all(), self._mirror.replica.epoch
 
     def announce(self) -> None:
-        """Have everybody know our rows, or ask for those that are missing there."""
+        """Broadcast this host's changes or else its latest update number, so that others can fetch what they lack."""
         if self._mirror.replica.epoch == self._first_epoch:
-            self.spread(self._first_news)  # to those who know nothing of this host it is all they need
+            self.broadcast(self._first_broadcasts)  # a member that knows nothing of this host needs only these
         if self._others():
-            self._first_news = []
-        self.spread(self._mirror.publish_all() or [self._mirror.replica.head()])
+            self._first_broadcasts = []
+        self.broadcast(self._mirror.publish_all() or [self._mirror.replica.head()])
 
     def known_hosts(self) -> list[str]:
-        """The other live members whose rows have been received."""
+        """Return the other live members whose rows have been received."""
         return [member.name for member in self._others() if self._mirror.replica.known(member.name)]
 
     def unrestrict(self) -> None:
@@ -79,42 +89,43 @@ class Replication:
         self._write()
 
     def expel(self, host: str) -> None:
-        """Forget a host's rows, and its numbers: another may join under its name."""
+        """Forget a host's rows and update numbers, because another host may join under its name."""
         self._mirror.gone(host)
         self._repair.gone(host)
         self._mirror.replica.forget(host)
         self._write()
 
-    def disinherit(self) -> None:
-        """The rows of hosts that have not been heard of since the start go."""
+    def drop_stale_rows(self) -> None:
+        """Delete the rows that an earlier router wrote for hosts that have not been seen since this one started."""
         self._mirror.drop_inherited()
         self._write()
 
-    # the table -------------------------------------------------------------------------------------------
+    # The service table
 
     def on_poke(self, pokes: socket.socket) -> None:
-        """What was changed is told at once; in a moment everything is compared, for a poke may have been lost."""
-        found: list[bytes] = []
+        """Broadcast the poked changes immediately, and schedule a full comparison in case a poke was lost."""
+        changed_keys: list[bytes] = []
         try:
-            while len(found) < poke.MAX_KEYS:
-                found += poke.read(pokes.recv(_DATAGRAM))
+            while len(changed_keys) < poke.MAX_KEYS:
+                changed_keys += poke.read(pokes.recv(_RECV_SIZE))
         except BlockingIOError:
             pass
         except ValueError:
-            self._refuse()
-        self.spread(self._mirror.publish_changes(dict.fromkeys(found)))
+            self._count_refusal()
+        self.broadcast(self._mirror.publish_changes(dict.fromkeys(changed_keys)))
         if not self._comparing:
             self._comparing = True
-            asyncio.get_running_loop().call_later(_COMPARE, self._compare)
+            asyncio.get_running_loop().call_later(_COMPARE_DELAY, self._compare)
 
     def _compare(self) -> None:
         self._comparing = False
-        self.spread(self._mirror.publish_all())
+        self.broadcast(self._mirror.publish_all())
 
     def _write(self) -> None:
+        """Start writing received rows into the table, unless that is already in progress."""
         if not self._writing:
             self._writing = True
-            self._start(self._write_all())
+            self._spawn(self._write_all())
 
     async def _write_all(self) -> None:
         try:
@@ -132,25 +143,25 @@ class Replication:
         self._mirror.retry()
         self._write()
 
-    # the gossip's delegate -------------------------------------------------------------------------------
+    # The gossip node's delegate interface
 
     def user_message(self, payload: bytes) -> None:
         try:
-            self.spread(self._mirror.on_broadcast(payload), relay=True)
+            self.broadcast(self._mirror.on_broadcast(payload), relay=True)
         except replica.Malformed as error:
-            self._malformed(error)
-        self._follow()
+            self._on_malformed(error)
+        self._after_receive()
 
     def local_state(self, join: bool) -> bytes:
         return self._mirror.replica.states()
 
     def merge_state(self, state: bytes, join: bool) -> None:
         try:
-            self.spread(self._mirror.merge(state))
+            self.broadcast(self._mirror.merge(state))
             self.has_merged = True
         except replica.Malformed as error:
-            self._malformed(error)
-        self._follow()
+            self._on_malformed(error)
+        self._after_receive()
 
     def versions(self) -> Mapping[str, bytes]:
         return self._mirror.replica.versions()
@@ -160,42 +171,43 @@ class Replication:
 
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         try:
-            self.spread(self._mirror.on_peer_versions(versions))
+            self.broadcast(self._mirror.on_peer_versions(versions))
         except replica.Malformed as error:
-            self._malformed(error)
-        self._follow()
+            self._on_malformed(error)
+        self._after_receive()
 
     def member_changed(self, member: Member, event: MemberEvent) -> None:
         log.info("member %s (%s) %s", member.name, member.address, event.value)
         if event is MemberEvent.JOINED:
             self._mirror.alive(member.name)
-            if sync_messages.is_supported(member.meta):  # else it has no rows
+            if sync_messages.is_supported(member.meta):  # otherwise the member has no rows
                 self._repair.joined(member.name, asyncio.get_running_loop().time())
         elif event in (MemberEvent.LEFT, MemberEvent.FAILED):
             self._mirror.gone(member.name)
             self._repair.gone(member.name)
-        self._follow()
-        self._changed(member, event)
+        self._after_receive()
+        self._on_member_change(member, event)
 
-    def _malformed(self, error: Exception) -> None:
-        self._refuse()
+    def _on_malformed(self, error: Exception) -> None:
+        self._count_refusal()
         log.warning("rejected a member's update: %s", error)
 
-    def spread(self, broadcasts: list[bytes], *, relay: bool = False) -> None:
-        """Have all members know this."""
+    def broadcast(self, broadcasts: list[bytes], *, relay: bool = False) -> None:
+        """Broadcast these payloads to all members. `relay` means that they came from another host."""
         for payload in broadcasts:
             try:
                 self.node.broadcast(payload, relay=relay)
             except ValueError as error:
-                self._malformed(error)
+                self._on_malformed(error)
 
-    def _follow(self) -> None:
-        """After whatever came in: write it, and see to what is missing."""
+    def _after_receive(self) -> None:
+        """Write what has been received, and schedule the repair of any gaps."""
         self._write()
         self._repair.check(asyncio.get_running_loop().time())
         self._arm_repair()
 
     def _arm_repair(self) -> None:
+        """Set the timer for the next repair, unless it is already set to fire earlier."""
         due, timer = self._repair.due(), self._repair_timer
         if due == math.inf or (timer is not None and timer.when() <= due):
             return
@@ -204,7 +216,10 @@ class Replication:
         self._repair_timer = asyncio.get_running_loop().call_at(due, self._on_repair)
 
     def _on_repair(self) -> None:
+        """Fetch missing updates from the members that `Repair` has chosen."""
         self._repair_timer = None
-        for ask in self._repair.tick(asyncio.get_running_loop().time()):
-            self._start(self.node.fetch(ask.member, ask.wanted) if ask.wanted else self.node.sync(ask.member))
+        for request in self._repair.tick(asyncio.get_running_loop().time()):
+            self._spawn(
+                self.node.fetch(request.member, request.wanted) if request.wanted else self.node.sync(request.member)
+            )
         self._arm_repair()

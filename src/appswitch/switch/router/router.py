@@ -1,9 +1,8 @@
-"""The router: the process that is this host's member of the cluster.
+"""The router: the process that represents this host in the cluster.
 
-It gossips the changes to this host's rows of the table (writers notify it at `router.sock`), and writes other hosts'
-rows into the table. Programs do not need it for services that are already known, so it may crash and restart.
-
-It leaves the cluster on SIGTERM, or when the supervisor closes its channel.
+It gossips the changes to this host's rows of the service table (writers notify it at `router.sock`), and writes other
+hosts' rows into the table. Programs do not need it for services that are already known, so it may crash and restart. It
+leaves the cluster on SIGTERM, or when the supervisor closes its channel.
 """
 
 from __future__ import annotations
@@ -36,7 +35,7 @@ from appswitch.switch.membership import Membership
 from appswitch.switch.router.cluster_joiner import ClusterJoiner
 from appswitch.switch.router.cluster_keys import ClusterKeys
 from appswitch.switch.router.host_queries import HostQueries
-from appswitch.switch.router.joining import Failure, listening
+from appswitch.switch.router.joining import JoinError, explain_bind_errors
 from appswitch.switch.router.members import Members
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
@@ -54,7 +53,7 @@ from appswitch.trust.row_signatures import RowSignatures
 log = logging.getLogger("appswitch.router")
 
 _TIMINGS = {"lan": LAN, "wan": WAN, "local": LOCAL}
-#: Seconds to announce that this host leaves. The supervisor waits a little longer.
+#: Seconds allowed for announcing that this host leaves. The supervisor waits a little longer.
 _LEAVE_TIMEOUT = 2.0
 #: Seconds until rows that an earlier router wrote are removed, unless their host has been seen since.
 _STALE_ROW_TIMEOUT = 30.0
@@ -62,7 +61,7 @@ _STALE_ROW_TIMEOUT = 30.0
 _POLL_INTERVAL = 1.0
 #: Seconds between purges of the state of hosts that left long ago.
 _PURGE_INTERVAL = 3600.0
-#: Seconds from the enforcement of trust to the restart, so that replies can be sent first.
+#: Seconds from `trust enforce` to the router's restart, so that replies can be sent first.
 _RESTART_DELAY = 0.3
 
 
@@ -83,7 +82,7 @@ class Router:
             random.getrandbits(32),
             count_refusal,
             self.on_ring_received,
-            lambda key, count: self._keys.renewal.heard(key, count),
+            lambda key, count: self._keys.renewal.merge_count(key, count),
         )
         self._trust = Trust(settings, options.memory, table, self)
         self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
@@ -109,12 +108,12 @@ class Router:
     # Starting and stopping
 
     async def run(self, run_dir: RunDir) -> None:
-        """Be a member until asked to stop."""
+        """Join the cluster and run until asked to stop, then leave it."""
         for number in (signal.SIGTERM, signal.SIGINT):
             asyncio.get_running_loop().add_signal_handler(number, self._stopping.set)
         try:
             await self._start_gossip(HostQueries(run_dir, self._settings.name, self._trust))
-        except (Failure, SwitchError) as error:
+        except (JoinError, SwitchError) as error:
             if self._options.must_join:
                 self._table.forget_cluster()
             self._supervisor.send(messages.JoinFailed(str(error)))
@@ -129,24 +128,24 @@ class Router:
             self._supervisor.send(messages.Joined())
             await self._stopping.wait()
         log.info("leaving the cluster")
-        self._replication.announce()  # whether programs stay on standby
+        self._replication.announce()  # tell the others whether programs keep running on standby
         await asyncio.gather(
-            *(one.leave(_LEAVE_TIMEOUT) for one in (self._members.node, self._serf) if one is not None)
+            *(gossip.leave(_LEAVE_TIMEOUT) for gossip in (self._members.node, self._serf) if gossip is not None)
         )
         if self._trust.member is not None and not os.path.lexists(self._options.memory):
             await self._trust.member.leave()
 
     async def _start_gossip(self, host_queries: HostQueries) -> None:
-        """Find this host's address, listen, and join if that is required. Raises Failure or SwitchError."""
-        own, settings, options = self._own_address, self._settings, self._options
-        await own.find(wait=lambda: not options.must_join and not self._stopping.is_set())
+        """Find this host's address, listen, and join if that is required. Raises JoinError or SwitchError."""
+        own_address, settings, options = self._own_address, self._settings, self._options
+        await own_address.find(wait=lambda: not options.must_join and not self._stopping.is_set())
         await self._open_tunnel()
         secure = self._trust.enforced
-        address = (secure.identity.host.address if secure else own.here.address, settings.gossip_port)
+        address = (secure.identity.host.address if secure else own_address.here.address, settings.gossip_port)
         self._replication.node = self._members.node = node = Node(
             NodeSettings(
                 name=settings.name,
-                bind=address if secure else (own.any, settings.gossip_port),
+                bind=address if secure else (own_address.wildcard, settings.gossip_port),
                 advertise=address,
                 label=settings.label,
                 keys=self._keys.gossip_keys(),
@@ -164,15 +163,17 @@ class Router:
         self._replication.begin()
         self.spawn(self._gate.run())
         async with contextlib.AsyncExitStack() as undo:
-            with listening(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
+            with explain_bind_errors(address[1], "perhaps another switch on this host: choose one with --gossip-port"):
                 await node.start()
             undo.push_async_callback(node.close)
             self._is_gossiping, self._keys.node = True, node
             self._supervisor.set_handler(self._on_message)
             await host_queries.open(node)
             if self._serf is not None:
-                with listening(self._serf.port, "perhaps a Serf agent on this host: choose one with --serf-port"):
-                    await self._serf.start(own.here.address, own.any)
+                with explain_bind_errors(
+                    self._serf.port, "perhaps a Serf agent on this host: choose one with --serf-port"
+                ):
+                    await self._serf.start(own_address.here.address, own_address.wildcard)
                 undo.push_async_callback(self._serf.close)
             if options.must_join:
                 undo.push_async_callback(self._abandon_join)
@@ -184,7 +185,7 @@ class Router:
         is_starting = self._options.starting
         if (ring := await self._trust.obtain(starting=is_starting)) is not None:
             self._keys.adopt(ring)
-        await self._trust.open(self._own_address.any, wait=is_starting)
+        await self._trust.open(self._own_address.wildcard, wait=is_starting)
         if (secure := self._trust.enforced) is None:
             return
         if is_starting and (error := self._trust.removal_error()):
@@ -204,11 +205,12 @@ class Router:
         )
 
     async def _abandon_join(self) -> None:
-        """Leave no trace of a join that failed after the cluster had accepted this host."""
+        """Leave again if a join failed after the cluster had accepted this host."""
         if self._replication.has_merged:
             await self._members.node.leave(_LEAVE_TIMEOUT)
 
     def _meta(self) -> bytes:
+        """Return the tags that gossip advertises for this host: its version, features and Serf port."""
         serf = {PORT_TAG: str(self._serf.port)} if self._serf else {}
         return tags.pack({VERSION: __version__} | sync_messages.TAG | queries.TAG | serf)
 
@@ -257,24 +259,24 @@ class Router:
         self.spawn(self._trust.watch())
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
-        loop.call_later(_STALE_ROW_TIMEOUT, self._replication.disinherit)
+        loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
         loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
         loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._members.absent.forget)
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine in the background, and log its exception if it raises one."""
-        task = asyncio.get_running_loop().create_task(self._guard(work))
+        task = asyncio.get_running_loop().create_task(self._log_exceptions(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
-    async def _guard(self, work: Coroutine[Any, Any, object]) -> None:
+    async def _log_exceptions(self, work: Coroutine[Any, Any, object]) -> None:
         try:
             await work
         except Exception:
             self._counters.add("faults")
             log.exception("error in the router; continuing")
 
-    # The supervisor
+    # Messages to and from the supervisor
 
     def _report_address(self) -> None:
         """Send the address that other hosts connect to: the tunnel's, once traffic is encrypted."""
@@ -310,10 +312,10 @@ class Router:
     async def _answer_join(self, seeds: list[tuple[str, int]], *, rejoin: bool) -> None:
         try:
             if error_text := self._trust.removal_error():
-                raise Failure(error_text)
+                raise JoinError(error_text)
             await self._joiner.join(seeds, rejoin=rejoin)
             self._supervisor.send(messages.Joined())
-        except Failure as error:
+        except JoinError as error:
             self._supervisor.send(messages.JoinFailed(str(error)))
 
     async def _answer_trust(self, message: messages.TrustRequest) -> None:
@@ -336,12 +338,13 @@ class Router:
         return self._keys.changes.ring
 
     def on_ring_received(self, ring: Ring) -> None:
-        self._keys.changes.heard(ring)
+        self._keys.changes.merge_ring(ring)
 
     def live_names(self) -> list[str]:
         return [member.name for member in self._members.others()] if self._is_gossiping else []
 
     def on_trust_changed(self, removed_names: list[str]) -> None:
+        """Expel removed members and follow the stage of trust. Once it is enforced, restart to gossip in the tunnel."""
         if not self._is_gossiping or (stage := self._trust.stage) is None:
             return
         for name in removed_names:
@@ -358,7 +361,7 @@ class Router:
     def _on_member_change(self, member: Member, event: MemberEvent) -> None:
         if event is not MemberEvent.UPDATED:
             self._members.listing.changed(member.name)
-        self._keys.changes.look_again()
+        self._keys.changes.recheck()
         asyncio.get_running_loop().call_soon(self._write_members)
 
     async def _poll_members(self) -> None:

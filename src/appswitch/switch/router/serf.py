@@ -1,8 +1,8 @@
-"""This host as a member of a Serf cluster, beside its own: by a gossip of its own, at a port of its own.
+"""Makes this host a member of a HashiCorp Serf cluster too, through a second gossip node on a separate port.
 
-Serf's agents see the host alive, failed or gone, and `appswitch members` shows them. Nothing that is said there has
-any weight in the cluster of switches, whose gossip, keys and rows are never sent there: so it may run unencrypted, or
-under a key that others know.
+Serf agents see the host as alive, failed or left, and `appswitch members` lists them. Serf's messages have no effect on
+the AppSwitch cluster, whose gossip, keys and rows are never sent there. The Serf side may therefore be unencrypted, or
+use a key that others know.
 """
 
 from __future__ import annotations
@@ -24,15 +24,15 @@ from appswitch.gossip.settings import Address, NodeSettings, Timings
 
 log = logging.getLogger("appswitch.router")
 
-#: The tag by which a host of the cluster tells the others its port for Serf.
+#: The gossip tag in which a host advertises its Serf port to the other AppSwitch hosts.
 PORT_TAG = "serf"
-#: Seconds between tries to reach agents, and for one.
-_RETRY, _JOIN = 3.0, 8.0
-#: Hosts of the cluster that are asked for the way to Serf's members at a time.
-_HOSTS = 3
-#: Members that are asked what they know, once the way to them is found.
-_OTHERS = 5
-#: The gossip's counters as they are called here; "": not counted. Others are `serf_refused`.
+#: Seconds between attempts to reach agents, and the timeout of one attempt.
+_RETRY_INTERVAL, _JOIN_TIMEOUT = 3.0, 8.0
+#: The number of AppSwitch hosts that are tried as Serf seeds in one round.
+_MAX_SEED_HOSTS = 3
+#: The number of members to sync with after a successful join.
+_MAX_SYNC_MEMBERS = 5
+#: Maps gossip's counters to their Serf names. "" means not counted. Unlisted ones count as `serf_refused`.
 _COUNTERS = {
     "gossip_sent": "serf_sent",
     "gossip_received": "serf_received",
@@ -48,9 +48,9 @@ _COUNTERS = {
 
 
 class SerfMember:
-    """The delegate of that gossip. `rekeyed` is called when `serf keys` has changed the keys.
+    """The Serf gossip node and its delegate. `on_keys_changed` is called when `serf keys` has changed the keys.
 
-    `changed` is called with the name of a member that joined, left or failed.
+    `on_member_change` is called with the name of a member that joined, left or failed.
     """
 
     def __init__(
@@ -60,16 +60,16 @@ class SerfMember:
         label: str,
         timings: Timings,
         count: Callable[[str, int], None],
-        rekeyed: Callable[[tuple[bytes, ...]], None],
-        changed: Callable[[str], None],
+        on_keys_changed: Callable[[tuple[bytes, ...]], None],
+        on_member_change: Callable[[str], None],
     ) -> None:
-        self._settings, self._name, self._timings, self._add = settings, name, timings, count
-        self._rekeyed, self._changed = rekeyed, changed
+        self._settings, self._name, self._timings, self._add_to_counter = settings, name, timings, count
+        self._on_keys_changed, self._on_member_change = on_keys_changed, on_member_change
         self._tags = {"role": "appswitch", "appswitch": __version__, "cluster": label}
-        self._talk = SerfProtocol(name, self._tags, settings.keys)
+        self._protocol = SerfProtocol(name, self._tags, settings.keys)
         self._reached: set[Address] = set()
-        self._at: dict[Address, str] = {}  # names of members that live
-        self._told = ""  # why agents were not reached, lest the log repeats it
+        self._name_by_address: dict[Address, str] = {}  # the names of the live members, by address
+        self._last_error = ""  # the last join error, so that it is logged only once
         self._node: Node
 
     @property
@@ -77,7 +77,7 @@ class SerfMember:
         return self._settings.port
 
     async def start(self, address: str, wildcard: str) -> None:
-        """Listen, and be found. OSError when the port cannot be had."""
+        """Start the gossip node. Raises OSError if the port cannot be bound."""
         self._node = Node(
             NodeSettings(
                 name=self._name,
@@ -104,99 +104,103 @@ class SerfMember:
         await self._node.close()
 
     async def leave(self, timeout: float) -> None:
-        """Say that this host goes, in Serf's words and the gossip's."""
-        self._do([self._talk.leave()])
+        """Announce that this host leaves, with a Serf message and then in gossip."""
+        self._perform([self._protocol.leave()])
         await self._node.leave(timeout)
 
     def members(self) -> list[Member]:
-        """Serf's members, this host and others of its cluster among them."""
+        """Return the members of the Serf cluster, including this host and other AppSwitch hosts."""
         return self._node.members()
 
     async def move(self, address: str) -> None:
-        """This host is at another address now."""
+        """Advertise a new address for this host."""
         await self._node.move(address)
 
     async def keep_joined(self, hosts: Callable[[], list[Address]]) -> None:
-        """Reach the agents that were named, each once, and one of the cluster's hosts that are in Serf.
+        """Keep trying to join each configured agent once, and one of the AppSwitch hosts that `hosts` returns.
 
-        From then on the gossip sees to it.
+        After that, gossip maintains the membership.
         """
         while True:
-            there = hosts()
+            host_addresses = hosts()
             known = {(member.address, member.port) for member in self.members() if member.reachable}
             wanted = [seed for seed in self._settings.seeds if seed not in self._reached | known]
-            if known.isdisjoint(there):
-                wanted += random.sample(there, min(_HOSTS, len(there)))
-            found = [await self._join(seed) for seed in dict.fromkeys(wanted)]
-            if any(found):
-                # Who answered may not know that this host has lived before, and left: others may hold it for gone.
+            if known.isdisjoint(host_addresses):
+                wanted += random.sample(host_addresses, min(_MAX_SEED_HOSTS, len(host_addresses)))
+            joined = [await self._join(seed) for seed in dict.fromkeys(wanted)]
+            if any(joined):
+                # The seed may not know that this host left earlier, while other members still list it as left.
                 others = [member.name for member in self.members() if member.reachable and member.name != self._name]
-                for name in random.sample(others, min(_OTHERS, len(others))):
+                for name in random.sample(others, min(_MAX_SYNC_MEMBERS, len(others))):
                     await self._node.sync(name)
-            await asyncio.sleep(_RETRY)
+            await asyncio.sleep(_RETRY_INTERVAL)
 
     async def _join(self, seed: Address) -> bool:
-        """Whether it answered."""
+        """Try to join through `seed`, and return whether it answered."""
         reason = "no answer: check that the firewall allows TCP and UDP to that port"
         try:
-            async with asyncio.timeout(_JOIN):
+            async with asyncio.timeout(_JOIN_TIMEOUT):
                 if await self._node.join([seed]):
                     if self._node.has_stale_address:
                         await self._node.move(self._node.local.address)
                     self._reached.add(seed)
-                    self._do([self._talk.join()])
+                    self._perform([self._protocol.join()])
                     return True
         except GossipRefused as refused:
             reason = refused.reason
         except TimeoutError:
             pass
-        told = f"cannot join the Serf cluster through {seed[0]}:{seed[1]}; retrying: {reason}"
-        log.log(logging.WARNING if told != self._told else logging.DEBUG, told)
-        self._told = told
+        message = f"cannot join the Serf cluster through {seed[0]}:{seed[1]}; retrying: {reason}"
+        log.log(logging.WARNING if message != self._last_error else logging.DEBUG, message)
+        self._last_error = message
         return False
 
-    # the gossip's delegate -------------------------------------------------------------------------------
+    # The gossip node's delegate interface
 
     def user_message(self, payload: bytes) -> None:
         self._count("serf_messages", 1)
-        self._read(partial(self._talk.on_message, payload, asyncio.get_running_loop().time()))
+        self._process(partial(self._protocol.on_message, payload, asyncio.get_running_loop().time()))
 
     def local_state(self, join: bool) -> bytes:
-        return self._talk.state()
+        return self._protocol.state()
 
     def merge_state(self, state: bytes, join: bool) -> None:
-        self._read(partial(self._talk.merge, state))
+        self._process(partial(self._protocol.merge, state))
 
     def member_changed(self, member: Member, event: MemberEvent) -> None:
         log.debug("member %s (%s) of Serf's %s", member.name, member.address, event.value)
-        self._at = {where: name for where, name in self._at.items() if name != member.name}
+        self._name_by_address = {
+            address: name for address, name in self._name_by_address.items() if name != member.name
+        }
         if member.reachable:
-            self._at[member.address, member.port] = member.name
+            self._name_by_address[member.address, member.port] = member.name
         if event is not MemberEvent.UPDATED:
-            self._changed(member.name)
+            self._on_member_change(member.name)
 
-    def _read(self, read: Callable[[], list[Action]]) -> None:
+    def _process(self, decode: Callable[[], list[Action]]) -> None:
+        """Decode a Serf message with `decode`, and perform the resulting actions. A refused message is counted."""
         try:
-            self._do(read())
+            self._perform(decode())
         except Refused:
             self._count("serf_refused", 1)
 
-    def _do(self, actions: list[Action] | list[Broadcast]) -> None:
+    def _perform(self, actions: list[Action] | list[Broadcast]) -> None:
         for action in actions:
             try:
                 match action:
                     case Broadcast(payload, relay):
                         self._node.broadcast(payload, about=None if relay else self._name, relay=relay)
                     case Respond(to, payload):
-                        if (name := self._at.get(to)) is not None:
+                        if (name := self._name_by_address.get(to)) is not None:
                             self._node.send(name, payload)
                     case Rekey(keys):
                         log.info("Serf's members have changed their keys; there are %d", len(keys))
                         self._node.set_keys(keys)
-                        self._rekeyed(keys)
-            except ValueError:  # larger than a datagram
+                        self._on_keys_changed(keys)
+            except ValueError:  # the payload is larger than a datagram
                 self._count("serf_refused", 1)
 
-    def _count(self, name: str, n: int) -> None:
-        if found := name if name.startswith("serf_") else _COUNTERS.get(name, "serf_refused"):
-            self._add(found, n)
+    def _count(self, name: str, amount: int) -> None:
+        """Add `amount` to a counter, translating gossip's counter names to Serf's."""
+        if counter := name if name.startswith("serf_") else _COUNTERS.get(name, "serf_refused"):
+            self._add_to_counter(counter, amount)

@@ -1,4 +1,4 @@
-"""The router's connection to the supervisor."""
+"""The router's non-blocking connection to the supervisor, which carries the typed messages of channel/messages.py."""
 
 from __future__ import annotations
 
@@ -23,6 +23,7 @@ class SupervisorChannel:
         asyncio.get_running_loop().add_reader(sock, self._on_readable)
 
     def set_handler(self, handle: Callable[[Message], None]) -> None:
+        """Pass the queued messages, and all future ones, to `handle`."""
         self._handle = handle
         while self._queue:
             handle(self._queue.pop(0))

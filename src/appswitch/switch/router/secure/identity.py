@@ -42,8 +42,8 @@ class HostCredentials:
                 raise ValueError
         except (ValueError, TypeError):
             raise SwitchError(
-                f"{trust_file.path_beside(membership_path)}, which has this host's keys, is damaged: restore it from a backup, "
-                "or run `appswitch leave --force` and join again with a new token"
+                f"{trust_file.path_beside(membership_path)}, which has this host's keys, is damaged: restore it from "
+                "a backup, or run `appswitch leave --force` and join again with a new token"
             ) from None
         self.host: Host = host
 
@@ -94,8 +94,8 @@ def load(membership_path: str, settings: Membership) -> HostCredentials | None:
         return HostCredentials(membership_path, stored)
     if settings.secure:
         raise SwitchError(
-            f"this host's cluster is secure, but {trust_file.path_beside(membership_path)} with its keys is missing: restore "
-            "it from a backup, or run `appswitch leave` and join again with a new token"
+            f"this host's cluster is secure, but {trust_file.path_beside(membership_path)} with its keys is missing: "
+            "restore it from a backup, or run `appswitch leave` and join again with a new token"
         )
     return None
 

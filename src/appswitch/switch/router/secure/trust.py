@@ -109,8 +109,9 @@ class Trust:
             return stored
         if stored is not None and stored.authority_secret and stored.others:
             raise SwitchError(
-                f"{trust_file.path_beside(self._membership_path)} has the authority of the cluster {stored.label}, which would "
-                f"be lost: to return to that cluster, restore {self._membership_path}; otherwise run `appswitch leave --force`"
+                f"{trust_file.path_beside(self._membership_path)} has the authority of the cluster {stored.label}, "
+                f"which would be lost: to return to that cluster, restore {self._membership_path}; otherwise run "
+                "`appswitch leave --force`"
             )
         return new_keys(self._settings.label)
 
@@ -202,8 +203,9 @@ class Trust:
         records = self._table.records.of_kind(UNREACHED)
         if callers := [host for host, _, names in records if host and isinstance(names, list) and name in names]:
             problems.append(
-                f"{', '.join(callers[:_MAX_NAMES_LISTED])} cannot reach this host through the tunnel: in its firewall, open "
-                f"TCP and UDP port {tunnel.port_beside(self._settings.gossip_port)}, and all input on {tunnel.DEVICES}"
+                f"{', '.join(callers[:_MAX_NAMES_LISTED])} cannot reach this host through the tunnel: in its firewall, "
+                f"open TCP and UDP port {tunnel.port_beside(self._settings.gossip_port)}, and all input on "
+                f"{tunnel.DEVICES}"
             )
         return problems
 
