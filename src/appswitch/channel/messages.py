@@ -25,7 +25,7 @@ class Put(Message, op="put"):
     fds: list[Fd]
 
 
-class Drop(Message, op="drop"):
+class DropEntry(Message, op="drop"):
     """Remove the entry `key`. With `answer`, the keeper sends `Dropped` when its descriptors are closed."""
 
     key: str

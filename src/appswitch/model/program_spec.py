@@ -68,7 +68,7 @@ class Repeated(Field[tuple[str, ...]]):
         return tuple(given)
 
 
-class Choice(Field[str]):
+class OneOf(Field[str]):
     """An option that takes one of a fixed set of values. The first is the default."""
 
     def __init__(self, metavar: str, help: str, choices: tuple[str, ...]) -> None:
@@ -125,7 +125,7 @@ class ProgramSpec:
     ip = Text("VIP", "its virtual IPv4 or IPv6 address (default: derived from the name)")
     hostname = Text("NAME", "its own hostname, by which others can also reach it (default: --name)")
     tags = Repeated("KEY=VALUE", "add a tag; programs with `group` tags must share a value to connect", option="tag")
-    balance = Choice(
+    balance = OneOf(
         "METHOD",
         "load balancing: round-robin or random, which prefer this host's backends; spread, least-connections or "
         "hash, across all hosts",
@@ -139,19 +139,19 @@ class ProgramSpec:
     health_timeout = Duration("timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600))
     health_failures = Count("consecutive failures that make it unhealthy", default=3, maximum=100)
     health_successes = Count("consecutive passes that make it healthy again", default=2, maximum=100)
-    transport = Choice("KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix"))
+    transport = OneOf("KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix"))
     wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")
     wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))
     expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")
     at = Repeated("gateways|HOST", "publish at all gateways, or at this one, instead of this host")
     open = Repeated("[HOSTPORT:]PORT", "serve its port as http://NAME.localhost:HOSTPORT, for this host only")
     link = Repeated("ALIAS=NAME", "make ALIAS resolve as NAME does, for this program only")
-    egress = Choice(
+    egress = OneOf(
         "RULE",
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
     )
-    generator = Choice(
+    generator = OneOf(
         "KIND",
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",
         ("auto", "seccomp", "ptrace", "kernel"),

@@ -162,7 +162,7 @@ class Keeper:
             case messages.Put(key, document, fds):
                 self._drop(key)
                 self._store[key] = StoredItem(document, fds)
-            case messages.Drop(key, answer):
+            case messages.DropEntry(key, answer):
                 self._drop(key)
                 if answer:
                     send(link, messages.Dropped(key))

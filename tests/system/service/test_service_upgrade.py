@@ -85,7 +85,7 @@ def test_a_new_keeper_answers_what_is_pending_before_it_takes_over() -> None:
         "keeper.Keeper(print, {}).take_over(fd_store.Line(socket.socket(fileno=0), 0, os.pidfd_open(os.getppid())))"
     )
     with ours, theirs:
-        codec.send(ours, messages.Drop("port", answer=True))
+        codec.send(ours, messages.DropEntry("port", answer=True))
         codec.send(ours, messages.Down())
         subprocess.run([sys.executable, "-c", script], stdin=theirs, check=True, timeout=DEADLINE)
         assert [type(codec.receive(ours)) for _ in range(2)] == [messages.Dropped, messages.Upgraded]

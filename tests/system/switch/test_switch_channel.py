@@ -40,7 +40,7 @@ def test_values_and_descriptors_arrive_under_their_names():
     ("released", "message"),
     [
         ({"op": "put", "key": "k", "document": {"fds": 1}}, messages.Put("k", {"fds": 1}, [900, 901])),
-        ({"op": "drop", "key": "k", "answer": True}, messages.Drop("k", True)),
+        ({"op": "drop", "key": "k", "answer": True}, messages.DropEntry("k", True)),
         ({"op": "dropped", "key": "k"}, messages.Dropped("k")),
         ({"op": "over"}, messages.Down()),
         ({"op": "succeeded"}, messages.Upgraded()),

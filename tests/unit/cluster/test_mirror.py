@@ -82,7 +82,7 @@ def test_a_poke_about_another_host_s_row_says_nothing(hosts):
 
 def test_many_rows_are_written_in_batches(hosts, monkeypatch):
     a, b = hosts
-    monkeypatch.setattr(module, "AT_ONCE", 10)
+    monkeypatch.setattr(module, "BATCH_SIZE", 10)
     for n in range(35):
         a.table.put_service(row(n))
     a.mirror.compare()

@@ -105,7 +105,7 @@ class KeeperLink:
                 self._reply_timeout.start(_REPLY_TIMEOUT)
         elif then is not None:
             then()
-        self.send(messages.Drop(key, answer=then is not None))
+        self.send(messages.DropEntry(key, answer=then is not None))
 
     def sync(self, then: Callable[[], None]) -> None:
         """Call `then` when the keeper has read all messages so far, or has died and is about to be replaced."""
