@@ -103,7 +103,9 @@ class Cluster:
         outer = self.server.address
         for host, accept, connect in ((self.server, outer, _LOOPBACK), (self.client, _LOOPBACK, outer)):
             name, signer = f"stunnel{host.number}", Signer.generate()
-            der = authority.issue(admin, certificates.Request(name, signer.public, b""), host.address, "", host.number)
+            der = authority.issue(
+                admin, certificates.CertificateRequest(name, signer.public, b""), host.address, "", host.number
+            )
             (certificate := folder / f"{name}.pem").touch(0o600)
             certificate.write_bytes(certificates.pem(der) + signer.pem())
             text = _STUNNEL.format(cipher=report.CIPHER, certificate=certificate, authority=trusted)

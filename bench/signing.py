@@ -15,8 +15,8 @@ from functools import partial
 from appswitch.cluster import wire
 from appswitch.cluster.replica import Replica
 from appswitch.model import tunnel
-from appswitch.trust.certificates import Authority, Request
-from appswitch.trust.ledger import Endpoint, Ledger, presented
+from appswitch.trust.certificates import Authority, CertificateRequest
+from appswitch.trust.ledger import HostEndpoint, Ledger, certificate_statement
 from appswitch.trust.row_signatures import RowSignatures
 from appswitch.trust.signing import SIGNATURE_SIZE, Signer
 from unit.gossip.formed import KEYS, LABEL, formed, shortcuts
@@ -167,9 +167,11 @@ def ledger_timer(size: int) -> Callable[[], dict[str, float]]:
     def statements_of(number: int) -> list[bytes]:
         signer = _signer(name := f"host-{number}")
         taken.add(address := tunnel.free_address(signer.public, taken))
-        der = authority.issue(admin, Request(name, signer.public, signer.secret), address, "0" * 12, number + 2)
-        place = Endpoint(f"10.0.{number >> 8}.{number & 255}", 7942, bytes(8), False)
-        return [presented(der), empty.moved(signer, place)]
+        der = authority.issue(
+            admin, CertificateRequest(name, signer.public, signer.secret), address, "0" * 12, number + 2
+        )
+        place = HostEndpoint(f"10.0.{number >> 8}.{number & 255}", 7942, bytes(8), False)
+        return [certificate_statement(der), empty.endpoint_statement(signer, place)]
 
     statements, more = [one for number in range(size) for one in statements_of(number)], statements_of(size)
 

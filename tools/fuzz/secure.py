@@ -28,8 +28,8 @@ from appswitch.switch.router.secure import enrollment, tls
 from appswitch.switch.router.secure.identity import HostCredentials
 from appswitch.switch.trust_file import TrustState
 from appswitch.trust import certificates, issued_tokens, ledger, signing
-from appswitch.trust.certificates import Authority, Request
-from appswitch.trust.ledger import Endpoint, Ledger
+from appswitch.trust.certificates import Authority, CertificateRequest
+from appswitch.trust.ledger import HostEndpoint, Ledger
 from appswitch.trust.row_signatures import RowSignatures
 from appswitch.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, Untrusted
 
@@ -43,15 +43,15 @@ _EPOCH = 1 << 32
 _BREAK = b"\xc1\xc1\xc1"
 
 
-def _request(name: str, signer: Signer) -> Request:
-    return Request(name, signer.public, signing.tunnel_key(signer.secret))
+def _request(name: str, signer: Signer) -> CertificateRequest:
+    return CertificateRequest(name, signer.public, signing.tunnel_key(signer.secret))
 
 
 def _founding_statements() -> list[bytes]:
     made = Ledger(_AUTHORITY)
     for number, (name, signer) in enumerate(_MEMBERS.items(), 1):
         made.add(made.certificate(_ADMIN, _request(name, signer), ""))
-        made.add(made.moved(signer, Endpoint(f"10.0.0.{number}", 7942, bytes(8), signer is _ME)))
+        made.add(made.endpoint_statement(signer, HostEndpoint(f"10.0.0.{number}", 7942, bytes(8), signer is _ME)))
     return list(made.statements.values())
 
 
@@ -59,7 +59,11 @@ _STATEMENTS = _founding_statements()
 _CERTIFICATE = _AUTHORITY.issue(_ADMIN, _request("new", _NEW), "247.0.0.9", "0" * 12, 9)
 _REQUEST = certificates.make_request(_NEW, "new", signing.tunnel_key(_NEW.secret))
 #: Statements that the ledger of `_identity` lacks.
-_NEWS = [ledger.presented(_CERTIFICATE), ledger.removal(_ADMIN, _B.public), ledger.advance(_ADMIN, ledger.ENFORCED)]
+_NEWS = [
+    ledger.certificate_statement(_CERTIFICATE),
+    ledger.removal(_ADMIN, _B.public),
+    ledger.stage_statement(_ADMIN, ledger.ENFORCED),
+]
 
 
 def _stored() -> TrustState:
@@ -206,7 +210,7 @@ def signed_rows(data: bytes) -> None:
     for part in data.split(_BREAK)[:8]:
         for said in (part, *_signed_by_a(ours, part)):
             for read in (ours.on_broadcast, ours.merge):
-                with suppress(replica.Malformed):
+                with suppress(replica.MalformedUpdate):
                     written = read(said).rows
                     assert written.keys() <= {"a", "b"}
                     table |= written.get("b", {})
@@ -266,7 +270,7 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
             token.encode(token.Token("a", _TOKEN, (("fd00::1", 7942),), _AUTHORITY.pin))[4:].encode(),
         ],
         certificate: [_AUTHORITY.der, _CERTIFICATE, _REQUEST, _AUTHORITY.export(_ADMIN), relabelled],
-        ledger_statements: [*_NEWS, _STATEMENTS[-1], _BREAK.join(_NEWS), ledger.presented(relabelled)],
+        ledger_statements: [*_NEWS, _STATEMENTS[-1], _BREAK.join(_NEWS), ledger.certificate_statement(relabelled)],
         ledger_signed: [*claims, _BREAK.join(claims)],
         enrollment_message: [
             pack({"op": "enroll", "request": _REQUEST, "token": _TOKEN}),

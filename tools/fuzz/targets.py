@@ -33,7 +33,7 @@ from appswitch.gossip.settings import GossipLimits, NodeSettings
 from appswitch.header import connection, proxy2
 from appswitch.header import datagram as between_hosts
 from appswitch.header.keys import KeyRing as HeaderRing
-from appswitch.header.refused import Refused as HeaderRefused
+from appswitch.header.refused import HeaderRefused as HeaderRefused
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.document import reader, review
@@ -250,7 +250,7 @@ def replica_news(data: bytes) -> None:
     for part in data.split(b"\xc1"):  # which stands in no msgpack
         try:
             effects = ours.on_broadcast(part)
-        except replica.Malformed:
+        except replica.MalformedUpdate:
             continue
         assert all(len(key) <= replica_wire.MAX_KEY for rows_ in effects.rows.values() for key in rows_)
     _merges_back(ours)
@@ -260,7 +260,7 @@ def replica_news(data: bytes) -> None:
 def replica_states(data: bytes) -> None:
     """All hosts' states, as they come with a push/pull."""
     ours = _replica()
-    with suppress(replica.Malformed):
+    with suppress(replica.MalformedUpdate):
         ours.merge(data)
         ours.merge(data)
     _merges_back(ours)

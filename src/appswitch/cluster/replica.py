@@ -19,7 +19,7 @@ from typing import Any, Protocol, TypeAlias
 from appswitch.cluster import wire
 from appswitch.cluster.wire import CHANGE, HEAD, Part, pack, pack_version
 
-Malformed = wire.MalformedUpdate
+MalformedUpdate = wire.MalformedUpdate
 Rows: TypeAlias = wire.Rows
 
 #: The maximum bytes of a change that is broadcast in a gossip datagram.
@@ -333,7 +333,7 @@ class Replica:
         state = self._states.get(host)
         if state is None:
             if len(self._states) >= MAX_HOSTS:
-                raise Malformed(f"more than {MAX_HOSTS} hosts")
+                raise MalformedUpdate(f"more than {MAX_HOSTS} hosts")
             state = self._states[host] = _HostState()
         return state
 
@@ -343,7 +343,7 @@ class Replica:
     def _check_capacity(self, rows: int, size: int) -> None:
         """Raise MalformedUpdate if this many more rows or bytes would exceed the limits."""
         if self._rows + rows > MAX_ROWS or self._bytes + size > MAX_BYTES:
-            raise Malformed(f"more than {MAX_ROWS} rows, or {MAX_BYTES} bytes of them")
+            raise MalformedUpdate(f"more than {MAX_ROWS} rows, or {MAX_BYTES} bytes of them")
 
     def _apply(self, state: _HostState, part: Iterable[tuple[bytes, bytes | None]]) -> None:
         rows, size = len(state.rows), state.size

@@ -24,9 +24,7 @@ def is_address(text: str) -> bool:
 
 
 def can_be_reached(text: str) -> bool:
-    """Return whether other hosts could connect to an address: it is not a wildcard, multicast, broadcast or
-    scoped."
-    """
+    """Return whether other hosts could use an address: it is no wildcard, multicast, broadcast or scoped one."""
     address = ipaddress.ip_address(text)
     return not (address.is_unspecified or address.is_multicast or "%" in text or text == "255.255.255.255")
 

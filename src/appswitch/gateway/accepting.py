@@ -7,7 +7,7 @@ import logging
 import socket
 from collections.abc import Callable
 
-from appswitch.header.refused import Refused
+from appswitch.header.refused import HeaderRefused
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Callback
@@ -38,6 +38,6 @@ def _log_exhaustion(error: OSError) -> None:
     log.warning("clients are waiting, because the gateway cannot accept them: %s", error.strerror)
 
 
-def log_rejection(reason: Refused) -> None:
+def log_rejection(reason: HeaderRefused) -> None:
     """Log that a connection was reset because its header was missing or invalid."""
     log.info("a connection to the gateway was reset: %s", reason)

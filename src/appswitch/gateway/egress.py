@@ -24,7 +24,7 @@ from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import egress, proxy2
 from appswitch.header.connection import EPOCH_SIZE, Header, verify
-from appswitch.header.refused import Malformed, Stale, Truncated
+from appswitch.header.refused import MalformedHeader, Stale, Truncated
 from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import unpack
 from appswitch.model.service import TCP, PeerEndpoint
@@ -147,9 +147,9 @@ class Egress:
         if self._windows.full:
             self._on_windows_full()
         if header.party is None or header.party.outside:
-            raise Malformed("a header without a program")
+            raise MalformedHeader("a header without a program")
         check_source(self._context.table, source, header.party)
-        return size + 1, (header, data[size : size + 1] == egress.HURRIED)
+        return size + 1, (header, data[size : size + 1] == egress.NONBLOCKING)
 
     def _connect(self, client: _socket.socket, header: Header, hurried: bool) -> None:
         """Check policy and the connection limit, then connect to the destination that the header names."""
@@ -201,13 +201,13 @@ class _OutboundConnect:
         elif not is_under_way(self._server):
             self._check_progress(0)
         else:
-            _reply(self._client, egress.HEARD)
+            _reply(self._client, egress.ACKNOWLEDGED)
             loop.watch(self._server.fileno(), select.EPOLLOUT, self._check_progress)
             self._waiting = WaitingClient(loop, self._client, self._abort, may_half_close=False)
             if recently_reachable:
                 self._timer = loop.call_later(_EARLY_SUCCESS_DELAY, self._report_success_early)
             elif hurried:
-                self._timer = loop.call_later(egress.HURRIED_WAIT, lambda: self._finish(errno.ETIMEDOUT))
+                self._timer = loop.call_later(egress.NONBLOCKING_WAIT, lambda: self._finish(errno.ETIMEDOUT))
 
     def _report_success_early(self) -> None:
         """Report success early. The program then has the socket, so a FIN from it may be a half-close."""

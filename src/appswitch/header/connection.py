@@ -1,9 +1,9 @@
-"""The header of a connection between hosts: a caller's identity, for one instance, once.
+"""Writes and verifies the header of a TCP connection between hosts: the client's identity, valid once for one listener.
 
-A PROXY header with four fields of ours: what it is for (instance, epoch) and who wrote it (sender, counter, key);
-the client's tags; its other attributes, which earlier versions neither write nor read; and, as the last, an HMAC over
-all bytes before it. It is fresh because the server's host chose the epoch when it opened the listener, and remembers
-the counters since: no clock is asked, on either side.
+It is a PROXY header with four custom fields: the proof, which names the target (instance, epoch) and the writer
+(sender, counter, key); the client's tags; its other attributes, which earlier versions neither write nor read; and
+last, an HMAC of all preceding bytes. Replays are detected without clocks: the server's host chooses a random epoch when
+it opens the listener, and remembers the counters that it has seen since.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from typing import NamedTuple
 from appswitch.header import proxy2
 from appswitch.header.keys import MAC_SIZE, KeyRing
 from appswitch.header.party import parse_party, party_bytes
-from appswitch.header.refused import Malformed, Misdirected, Replayed, Stale, Unauthenticated
+from appswitch.header.refused import MalformedHeader, Misdirected, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.model.address import is_loopback
 from appswitch.model.containers.sandbox import Sandbox
@@ -26,19 +26,19 @@ from appswitch.model.routing.resolve import arrives
 from appswitch.model.service import Service
 
 EPOCH_SIZE = SENDER_SIZE = 8
-#: Types that the PROXY protocol leaves to applications.
+#: TLV types from the range that the PROXY protocol reserves for applications.
 _PROOF, _TAGS, _MAC, _PARTY = 0xE0, 0xE1, 0xE2, 0xE3
 _PROOF_VALUE = struct.Struct("!Q8s8sQ4s")
 _PROOF_FIELD = struct.Struct("!BHQ8s8sQ4s")
 _MAC_HEAD = proxy2.field(_MAC, bytes(MAC_SIZE))[:-MAC_SIZE]
-_INSTANCES_KEPT = 10_000
+_MAX_EPOCHS = 10_000
 
 
 class Header(NamedTuple):
-    """The virtual addresses of both sides, the client's tags, and what proves them.
+    """The contents of a header: the virtual addresses of both sides, the client's identity, and the replay protection.
 
-    `instance` and `epoch`: of the service's row. `sender`: 8 random bytes, one's for some time; `counter`: its
-    headers to that epoch, from 1.
+    `instance` and `epoch` come from the service's row. `sender` is the writer's temporary id of 8 random bytes, and
+    `counter` numbers its headers to that epoch, from 1.
     """
 
     client: bytes
@@ -54,7 +54,7 @@ class Header(NamedTuple):
 
 
 class Sender:
-    """Writes headers, each with a counter of its own. `random` gives that many bytes which nobody else has."""
+    """Writes headers, each with a new counter. `random(n)` must return n random bytes."""
 
     def __init__(self, random: Callable[[int], bytes]) -> None:
         self._random = random
@@ -72,10 +72,10 @@ class Sender:
         tags: Tags,
         party: Party | None = None,
     ) -> bytes:
-        """The next header to this instance."""
+        """Return the next header for a connection to the instance `row`."""
         count = self._counters.get(row.epoch, 0) + 1
-        if count == 1 and len(self._counters) >= _INSTANCES_KEPT:
-            self._counters.clear()  # under another name everything may begin anew
+        if count == 1 and len(self._counters) >= _MAX_EPOCHS:
+            self._counters.clear()  # with a new sender id, all counters can restart
             self._id = self._random(SENDER_SIZE)
         self._counters[row.epoch] = count
         return encode(
@@ -85,14 +85,18 @@ class Sender:
 
 
 def encode(header: Header, ring: KeyRing) -> bytes:
-    """The header as bytes, under the ring's first key. ValueError when its tags are too long."""
+    """Encode a header, authenticated with the ring's first key. Raises ValueError if its tags are too long."""
     client, client_port, server, server_port, tags, instance, epoch, sender, counter, party = header
     key = ring.first
     proof = _PROOF_FIELD.pack(_PROOF, _PROOF_VALUE.size, instance, epoch, sender, counter, key.id)
-    told = b"" if party is None else proxy2.field(_PARTY, party_bytes(party))
-    room = bytes(MAC_SIZE)
+    party_field = b"" if party is None else proxy2.field(_PARTY, party_bytes(party))
+    mac_placeholder = bytes(MAC_SIZE)
     data = proxy2.encode(
-        client, client_port, server, server_port, b"".join((proof, _tags_field(tags), told, _MAC_HEAD, room))
+        client,
+        client_port,
+        server,
+        server_port,
+        b"".join((proof, _tags_field(tags), party_field, _MAC_HEAD, mac_placeholder)),
     )[:-MAC_SIZE]
     return data + key.mac(data)
 
@@ -108,46 +112,48 @@ def pattern(
     sender: bytes,
     party: Party | None = None,
 ) -> bytes:
-    """What a sender's headers of one client to one instance share: no MAC, and 0 as client's port and as counter."""
+    """Return a template for one client's headers to one instance: no MAC, and 0 for the client's port and the
+    counter.
+    """
     return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0, party), ring)[:-MAC_SIZE]
 
 
 def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: Sandbox | None = None) -> Header:
-    """The header, if `data` begins with a whole one which lets its writer in to this instance, now.
+    """Verify and return the header at the start of `data`, for the instance `row`. Raises HeaderRefused or a subclass.
 
-    One of the exceptions of `refused` otherwise. `windows`: of the row's epoch; the header is entered there.
-    `sandbox`: of the row's container.
+    `windows` are the replay windows of the row's epoch, and the header is recorded in them. `sandbox` is the network
+    sandbox of the row's container, if any.
     """
     client, client_port, server, server_port, fields = proxy2.decode(data)
-    proof = tags = told = None
+    proof = tags = party_value = None
     for kind, value in fields:
         if kind == _PROOF:
             if proof is not None or len(value) != _PROOF_VALUE.size:
-                raise Malformed("the field that proves the header is there twice, or of another version")
+                raise MalformedHeader("the field that proves the header is there twice, or of another version")
             proof = value
         elif kind == _TAGS:
             if tags is not None:
-                raise Malformed("two fields with tags")
+                raise MalformedHeader("two fields with tags")
             tags = value
         elif kind == _PARTY:
-            if told is not None:
-                raise Malformed("two fields with the client's attributes")
-            told = value
+            if party_value is not None:
+                raise MalformedHeader("two fields with the client's attributes")
+            party_value = value
     if proof is None or tags is None:
-        raise Malformed("a PROXY header without an identity")
+        raise MalformedHeader("a PROXY header without an identity")
     kind, mac = fields[-1]
     length = proxy2.size(data)
     if kind != _MAC or len(mac) != MAC_SIZE:
-        raise Malformed("a header that does not end with its proof")
+        raise MalformedHeader("a header that does not end with its proof")
     instance, epoch, sender, counter, key_id = _PROOF_VALUE.unpack(proof)
-    if not ring.authentic(key_id, data[: length - MAC_SIZE], mac):
+    if not ring.is_authentic(key_id, data[: length - MAC_SIZE], mac):
         raise Unauthenticated("the header is not authenticated by a key of this cluster")
     pairs = parse_tags(tags)
-    party = None if told is None else parse_party(told, pairs)
+    party = None if party_value is None else parse_party(party_value, pairs)
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
-    engine = sandbox is not None and sandbox.attachment(server) is not None
+    is_engine_address = sandbox is not None and sandbox.attachment(server) is not None
     private = sandbox is not None and sandbox.private and is_loopback(server)
-    if instance != row.instance or private or not arrives(row, client, server, server_port, party, engine):
+    if instance != row.instance or private or not arrives(row, client, server, server_port, party, is_engine_address):
         raise Misdirected("a header for another service or instance")
     if epoch != row.epoch:
         raise Stale("a stale header for an earlier listener")
@@ -163,7 +169,7 @@ def _tags_field(tags: Tags) -> bytes:
 
 @lru_cache(maxsize=1024)
 def tags_text(tags: Tags) -> bytes:
-    """As they travel. ValueError when they are too long."""
+    """Return the wire form of tags. Raises ValueError if they are too long."""
     value = ",".join([f"{key}={value}" for key, value in tags]).encode()
     if len(value) > MAX_TAGS_SIZE:
         raise ValueError(f"tags of {len(value)} bytes, more than {MAX_TAGS_SIZE}")
@@ -172,13 +178,13 @@ def tags_text(tags: Tags) -> bytes:
 
 @lru_cache(maxsize=1024)
 def parse_tags(value: bytes) -> Tags:
-    """Of an authentic header: so its writer is of the cluster, but perhaps of another version."""
+    """Parse the tags of an authenticated header. Its writer is in the cluster, but may run another version."""
     if len(value) > MAX_TAGS_SIZE:
-        raise Malformed("too many tags")
+        raise MalformedHeader("too many tags")
     try:
         pairs = [text.partition("=") for text in value.decode().split(",")] if value else []
     except UnicodeDecodeError:
-        raise Malformed("tags that are not text") from None
+        raise MalformedHeader("tags that are not text") from None
     if not all(key and sign and val for key, sign, val in pairs):
-        raise Malformed("tags that are not key=value")
+        raise MalformedHeader("tags that are not key=value")
     return tuple((key, val) for key, _, val in pairs)

@@ -1,8 +1,8 @@
-"""How a connection through an egress gateway begins. Pure.
+"""The handshake of a TCP connection through an egress gateway, which connects programs to the outside. Pure.
 
-The client's host sends the usual header, with the real destination as the server, and one byte: PATIENT or HURRIED.
-The gateway replies with HEARD at once, and with an errno when it knows the outcome. After 0 the stream is the
-program's. A reply is its code, the length of its text, and the text.
+The client's host sends the usual header (connection.py) with the real destination as the server, and then one byte:
+BLOCKING or NONBLOCKING. The gateway replies with ACKNOWLEDGED immediately, and with an errno when it knows the outcome.
+After errno 0, the stream belongs to the program. A reply is its code, the length of its text, and the text.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import NamedTuple
 from appswitch.model.address import ANY
 from appswitch.model.service import PeerEndpoint, Service
 
-#: HURRIED: the program's socket does not block, so the gateway may reply by how the destination fared a moment ago.
-PATIENT, HURRIED = b"\0", b"\1"
-#: Seconds that a hurried connect() waits for a destination.
-HURRIED_WAIT = 3.0
-HEARD = 255
-REPLY_MOST = 2 + 255
+#: The mode of the program's socket. For NONBLOCKING, the gateway may reply from the destination's recent outcome.
+BLOCKING, NONBLOCKING = b"\0", b"\1"
+#: Seconds that a non-blocking connect() waits for a destination.
+NONBLOCKING_WAIT = 3.0
+ACKNOWLEDGED = 255
+MAX_REPLY = 2 + 255
 
 
-class Reply(NamedTuple):
-    """`rule`: with EACCES, what forbids it. `size`: its bytes."""
+class GatewayReply(NamedTuple):
+    """A gateway's reply of `size` bytes. If `code` is EACCES, `rule` names the rule that denies the connection."""
 
     code: int
     rule: str
@@ -29,19 +29,21 @@ class Reply(NamedTuple):
 
 
 def row(gateway: PeerEndpoint, destination: bytes, port: int) -> Service:
-    """The destination as an instance whose real port is the gateway's: headers are written for instances."""
+    """Describe a destination as a service instance that listens at the gateway's port, because headers need an
+    instance.
+    """
     return Service(
         destination, port, 0, 0, None, (), ANY, True, "", gateway.address, "", "", 0, 0, 0, epoch=gateway.life
     )
 
 
 def reply(code: int, rule: str = "") -> bytes:
-    text = rule.encode()[: REPLY_MOST - 2]
+    text = rule.encode()[: MAX_REPLY - 2]
     return bytes([code, len(text)]) + text
 
 
-def read_reply(data: bytes) -> Reply | None:
-    """None when it is not whole yet."""
+def read_reply(data: bytes) -> GatewayReply | None:
+    """Parse the reply at the start of `data`. Return None if it is incomplete."""
     if len(data) < 2 or len(data) < (size := 2 + data[1]):
         return None
-    return Reply(data[0], data[2:size].decode(errors="replace"), size)
+    return GatewayReply(data[0], data[2:size].decode(errors="replace"), size)

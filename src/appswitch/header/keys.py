@@ -1,4 +1,4 @@
-"""The keys that headers are authenticated with."""
+"""The HMAC keys that authenticate the headers of connections and datagrams between hosts."""
 
 from __future__ import annotations
 
@@ -11,12 +11,14 @@ _BLOCK_SIZE = 64
 
 
 def _expand(key: bytes, info: bytes) -> bytes:
-    """The first block of HKDF-Expand with SHA-256 (RFC 5869, 2.3): one HMAC, so workers need not load cryptography."""
+    """Return the first block of HKDF-Expand with SHA-256 (RFC 5869, 2.3). As one HMAC, it needs no `cryptography`
+    import.
+    """
     return hmac.digest(key, info + b"\1", "sha256")
 
 
 class Key:
-    """HMAC-SHA256 (RFC 2104), truncated to 16 bytes (its section 5). `id` names the key in a header."""
+    """A key for HMAC-SHA256 (RFC 2104), truncated to 16 bytes (section 5). `id` identifies the key in a header."""
 
     __slots__ = ("_hmac", "id", "inner", "outer")
 
@@ -24,30 +26,32 @@ class Key:
         self.id = _expand(key, b"id")[:ID_SIZE]
         secret = _expand(key, b"mac")
         self._hmac = hmac.new(secret, digestmod="sha256")
-        #: The two hashes of the same HMAC after their first block. The compiled core uses them without Python code.
+        #: The HMAC's inner and outer hashes after their first block. The compiled core uses them directly.
         self.inner, self.outer = (
             hashlib.sha256(bytes(byte ^ pad for byte in secret.ljust(_BLOCK_SIZE, b"\0"))) for pad in (0x36, 0x5C)
         )
 
     def mac(self, data: bytes) -> bytes:
-        state = self._hmac.copy()  # faster than taking the key in again
+        state = self._hmac.copy()  # faster than processing the key again
         state.update(data)
         return state.digest()[:MAC_SIZE]
 
 
 class KeyRing:
-    """A cluster's: headers are written with the first, and read with any (a key is being changed)."""
+    """A cluster's header keys. Headers are written with the first and verified with any, which allows key rotation."""
 
     def __init__(self, keys: Sequence[bytes]) -> None:
-        """`keys`: secret, random, derived for headers alone. ValueError when there is none, or a short one."""
+        """`keys` must be random secrets that are used only for headers. Raises ValueError if there is none, or a short
+        one.
+        """
         if not keys or any(len(key) < KEY_SIZE for key in keys):
             raise ValueError(f"a key for headers has {KEY_SIZE} bytes or more, and there is one at least")
-        known = [Key(key) for key in keys]
-        self.first = known[0]
+        prepared = [Key(key) for key in keys]
+        self.first = prepared[0]
         self._by_id: dict[bytes, list[Key]] = {}
-        for one in known:
-            self._by_id.setdefault(one.id, []).append(one)
+        for each in prepared:
+            self._by_id.setdefault(each.id, []).append(each)
 
-    def authentic(self, key_id: bytes, data: bytes, mac: bytes) -> bool:
-        """Did the holder of one of these keys write this?"""
+    def is_authentic(self, key_id: bytes, data: bytes, mac: bytes) -> bool:
+        """Return whether `mac` is valid for `data` under a key with this id."""
         return any(hmac.compare_digest(key.mac(data), mac) for key in self._by_id.get(key_id, ()))

@@ -1,7 +1,7 @@
-"""A datagram that is too long to go between hosts at once goes in two parts: to cut it, and to put it together.
+"""Splits a datagram that is too long for one packet between hosts into two parts, and reassembles them.
 
-Each part is a datagram of its own (`datagram`): all its fields are the whole one's, but FIRST or REST stands in its
-kind, it has a part of the payload, and a counter of its own; the rest's is the first's and one.
+Each part is a complete datagram (datagram.py) with the original's fields, except that it has FIRST or REST in its kind,
+half of the payload, and its own counter. The second part's counter is the first's plus one.
 """
 
 from __future__ import annotations
@@ -10,24 +10,27 @@ from collections.abc import Callable
 from functools import partial
 
 from appswitch.header.connection import tags_text
-from appswitch.header.datagram import FIRST, LARGEST, REST, SIZE, Datagram, party_field
-from appswitch.header.party import PARTY_MOST
+from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, REST, Datagram, party_field
+from appswitch.header.party import MAX_PARTY_SIZE
 from appswitch.linux.timers import Timers
 from appswitch.model.identity import MAX_TAGS_SIZE
 
-#: Parts that wait for the other one at a time, of all senders together, and for how many seconds.
-MOST, WAIT = 64, 1.0
-_SURELY = LARGEST - SIZE - MAX_TAGS_SIZE - 2 - PARTY_MOST
+#: The maximum number of parts that wait for their other half, for all senders together, and their timeout in seconds.
+MAX_WAITING, TIMEOUT = 64, 1.0
+_ALWAYS_FITS = MAX_SIZE - HEADER_SIZE - MAX_TAGS_SIZE - 2 - MAX_PARTY_SIZE
 
 
-def goes_whole(whole: Datagram) -> bool:
-    """Has it room in one datagram?"""
+def fits_one_packet(whole: Datagram) -> bool:
+    """Return whether the datagram fits into one packet."""
     length = len(whole.payload)
-    return length <= _SURELY or length + len(tags_text(whole.tags)) + len(party_field(whole.party)) <= LARGEST - SIZE
+    return (
+        length <= _ALWAYS_FITS
+        or length + len(tags_text(whole.tags)) + len(party_field(whole.party)) <= MAX_SIZE - HEADER_SIZE
+    )
 
 
-def cut(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:
-    """The two parts. `counter`: the rest's."""
+def split(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:
+    """Return the two parts of a datagram. `counter` is that of the second part."""
     half = len(whole.payload) // 2
     return (
         whole._replace(kind=whole.kind | FIRST, payload=whole.payload[:half]),
@@ -35,34 +38,34 @@ def cut(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:
     )
 
 
-class Parts:
-    """Those that have come alone. `lost` is called for each whose other one is not waited for any more."""
+class Reassembler:
+    """Holds parts until their other half arrives. `on_lost` is called for each datagram that is given up."""
 
-    def __init__(self, timers: Timers, lost: Callable[[], object]) -> None:
-        self._timers, self._lost = timers, lost
-        #: By sender and the counter of the first, oldest first; each with the id of its timeout.
+    def __init__(self, timers: Timers, on_lost: Callable[[], object]) -> None:
+        self._timers, self._on_lost = timers, on_lost
+        #: Maps (sender, the first part's counter) to (timer id, part), oldest first.
         self._waiting: dict[tuple[bytes, int], tuple[int, Datagram]] = {}
 
     def join(self, part: Datagram) -> Datagram | None:
-        """The whole, if this is the second of its parts to come.
+        """Add a part. Return the whole datagram if its other half is here, else None.
 
-        Two that do not fit each other are no parts of one datagram: both are lost.
+        If the fields of the two parts do not match, both are dropped.
         """
         key = part.sender, part.counter - bool(part.kind & REST)
         timer, other = self._waiting.pop(key, (0, None))
         if other is None:
-            if len(self._waiting) >= MOST:
+            if len(self._waiting) >= MAX_WAITING:
                 self._drop(next(iter(self._waiting)))
-            self._waiting[key] = self._timers.call_later(WAIT, partial(self._drop, key)), part
+            self._waiting[key] = self._timers.call_later(TIMEOUT, partial(self._drop, key)), part
             return None
         self._timers.cancel(timer)
         first, rest = (part, other) if part.kind & FIRST else (other, part)
         whole = first._replace(kind=first.kind & ~FIRST, payload=first.payload + rest.payload)
         if rest._replace(kind=rest.kind & ~REST, counter=first.counter, payload=whole.payload) != whole:
-            self._lost()
+            self._on_lost()
             return None
         return whole
 
     def _drop(self, key: tuple[bytes, int]) -> None:
         self._timers.cancel(self._waiting.pop(key)[0])
-        self._lost()
+        self._on_lost()

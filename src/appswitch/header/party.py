@@ -1,4 +1,4 @@
-"""A client's attributes as they travel between hosts. Its tags have a field of their own."""
+"""Encodes a client's policy attributes (its `Party`) for the headers between hosts. Its tags have a separate field."""
 
 from __future__ import annotations
 
@@ -6,30 +6,32 @@ from functools import lru_cache
 
 import msgpack
 
-from appswitch.header.refused import Malformed
+from appswitch.header.refused import MalformedHeader
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party, outsider
 
-#: Bytes: enough for the longest name, user and host.
-PARTY_MOST = 800
+#: The maximum encoded size in bytes, which is enough for the longest name, user and host.
+MAX_PARTY_SIZE = 800
 
 
 @lru_cache(maxsize=1024)
 def party_bytes(party: Party) -> bytes:
-    """ValueError when it is too long."""
+    """Encode a client's attributes. Raises ValueError if they are too long."""
     data = bytes(msgpack.packb([party.outside, party.address, party.uid, party.name, party.user, party.host]))
-    if len(data) > PARTY_MOST:
-        raise ValueError(f"a client's attributes of {len(data)} bytes, more than {PARTY_MOST}")
+    if len(data) > MAX_PARTY_SIZE:
+        raise ValueError(f"a client's attributes of {len(data)} bytes, more than {MAX_PARTY_SIZE}")
     return data
 
 
 @lru_cache(maxsize=1024)
 def parse_party(data: bytes, tags: Tags) -> Party:
-    """Of an authentic header. Later versions may add to the list. A client from outside has nothing but an address."""
+    """Decode the attributes of an authenticated header. Later versions may append fields. Outsiders have only an
+    address.
+    """
     try:
-        outside, address, uid, name, user, host, *_ = msgpack.unpackb(data[:PARTY_MOST])
+        outside, address, uid, name, user, host, *_ = msgpack.unpackb(data[:MAX_PARTY_SIZE])
     except (ValueError, TypeError):
-        raise Malformed("a client's attributes that cannot be read") from None
+        raise MalformedHeader("a client's attributes that cannot be read") from None
     if not (
         isinstance(outside, bool)
         and isinstance(address, bytes)
@@ -37,5 +39,5 @@ def parse_party(data: bytes, tags: Tags) -> Party:
         and isinstance(uid, int | None)
         and all(isinstance(text, str | None) for text in (name, user, host))
     ):
-        raise Malformed("a client's attributes of the wrong types")
+        raise MalformedHeader("a client's attributes of the wrong types")
     return outsider(address) if outside else Party(name, address, tags, uid, user, host)

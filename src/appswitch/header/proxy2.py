@@ -1,6 +1,7 @@
-"""The PROXY protocol, version 2, for TCP over IPv4 and IPv6 (haproxy's doc/proxy-protocol.txt, 2.2).
+"""Encodes and decodes the PROXY protocol, version 2, for TCP over IPv4 and IPv6 (haproxy's doc/proxy-protocol.txt,
+2.2).
 
-Addresses are those of the table: 16 bytes, IPv4 v4-mapped.
+Addresses have 16 bytes, as in the service table. IPv4 addresses are IPv4-mapped.
 """
 
 from __future__ import annotations
@@ -8,14 +9,14 @@ from __future__ import annotations
 import struct
 from typing import NamedTuple
 
-from appswitch.header.refused import Malformed, Missing, Truncated
+from appswitch.header.refused import MalformedHeader, Missing, Truncated
 from appswitch.model.address import MAPPED, is_v4
 
 SIGNATURE = b"\r\n\r\n\0\r\nQUIT\n"
-#: Signature, version and command, family and protocol, length of what follows.
+#: The fixed part: signature, version and command, family and protocol, and the length of the rest.
 FIXED = struct.Struct("!12sBBH")
-#: No header is longer: what a caller may make us hold before it is known to be anybody.
-LARGEST = 2048
+#: The maximum size of a header. It limits what an unauthenticated peer can make us buffer.
+MAX_SIZE = 2048
 
 _PROXY, _TCP4, _TCP6 = 0x21, 0x11, 0x21
 _V4 = struct.Struct("!4s4sHH")
@@ -23,8 +24,8 @@ _V6 = struct.Struct("!16s16sHH")
 _TLV = struct.Struct("!BH")
 
 
-class Proxied(NamedTuple):
-    """What a header says. `fields`: its TLVs as (type, value) in their order."""
+class ProxyHeader(NamedTuple):
+    """A decoded header. `fields` are its TLVs as (type, value), in order."""
 
     client: bytes
     client_port: int
@@ -34,7 +35,7 @@ class Proxied(NamedTuple):
 
 
 def encode(client: bytes, client_port: int, server: bytes, server_port: int, fields: bytes) -> bytes:
-    """A header; `fields` are its TLVs, each made by `field`. ValueError when it would be too long."""
+    """Encode a header. `fields` are its concatenated TLVs, each from `field`. Raises ValueError if it is too long."""
     if is_v4(client) and is_v4(server):
         family = _TCP4
         addresses = _V4.pack(client[12:], server[12:], client_port, server_port)
@@ -42,20 +43,20 @@ def encode(client: bytes, client_port: int, server: bytes, server_port: int, fie
         family = _TCP6
         addresses = _V6.pack(client, server, client_port, server_port)
     length = len(addresses) + len(fields)
-    if FIXED.size + length > LARGEST:
-        raise ValueError(f"a header of {FIXED.size + length} bytes, more than {LARGEST}")
+    if FIXED.size + length > MAX_SIZE:
+        raise ValueError(f"a header of {FIXED.size + length} bytes, more than {MAX_SIZE}")
     return FIXED.pack(SIGNATURE, _PROXY, family, length) + addresses + fields
 
 
 def field(kind: int, value: bytes) -> bytes:
-    """One TLV."""
+    """Encode one TLV."""
     return _TLV.pack(kind, len(value)) + value
 
 
 def size(data: bytes) -> int:
-    """How many bytes the header has that `data` begins with.
+    """Return the size of the header at the start of `data`.
 
-    Truncated when that cannot be told yet, Missing when there is none, Malformed when it is of another kind.
+    Raises Truncated if more bytes are needed, Missing if there is no header, and MalformedHeader if it is unsupported.
     """
     if len(data) < FIXED.size:
         if not SIGNATURE.startswith(data[: len(SIGNATURE)]):
@@ -65,33 +66,35 @@ def size(data: bytes) -> int:
     if signature != SIGNATURE:
         raise Missing("the stream does not begin with a PROXY header")
     if command != _PROXY or family not in (_TCP4, _TCP6):
-        raise Malformed(f"version and command {command:#x}, family and protocol {family:#x}: not a proxied TCP stream")
-    if FIXED.size + length > LARGEST:
-        raise Malformed(f"a header of {FIXED.size + length} bytes, more than {LARGEST}")
+        raise MalformedHeader(
+            f"version and command {command:#x}, family and protocol {family:#x}: not a proxied TCP stream"
+        )
+    if FIXED.size + length > MAX_SIZE:
+        raise MalformedHeader(f"a header of {FIXED.size + length} bytes, more than {MAX_SIZE}")
     return FIXED.size + int(length)
 
 
-def decode(data: bytes) -> Proxied:
-    """The header that `data` begins with; what follows it is the stream's. Truncated, Missing or Malformed."""
+def decode(data: bytes) -> ProxyHeader:
+    """Decode the header at the start of `data`, ignoring what follows. Raises Truncated, Missing or MalformedHeader."""
     end = size(data)
     if len(data) < end:
         raise Truncated(end)
-    at = FIXED.size
+    offset = FIXED.size
     try:
         if data[13] == _TCP4:
-            client, server, client_port, server_port = _V4.unpack_from(data[:end], at)
+            client, server, client_port, server_port = _V4.unpack_from(data[:end], offset)
             client, server = MAPPED + client, MAPPED + server
-            at += _V4.size
+            offset += _V4.size
         else:
-            client, server, client_port, server_port = _V6.unpack_from(data[:end], at)
-            at += _V6.size
+            client, server, client_port, server_port = _V6.unpack_from(data[:end], offset)
+            offset += _V6.size
         fields = []
-        while at < end:
-            kind, length = _TLV.unpack_from(data, at)
-            at += _TLV.size + length
-            fields.append((kind, data[at - length : at]))
+        while offset < end:
+            kind, length = _TLV.unpack_from(data, offset)
+            offset += _TLV.size + length
+            fields.append((kind, data[offset - length : offset]))
     except struct.error:
-        raise Malformed("a header too short for what it says") from None
-    if at != end:
-        raise Malformed("a field that reaches beyond the header")
-    return Proxied(client, client_port, server, server_port, fields)
+        raise MalformedHeader("a header too short for what it says") from None
+    if offset != end:
+        raise MalformedHeader("a field that reaches beyond the header")
+    return ProxyHeader(client, client_port, server, server_port, fields)

@@ -1,16 +1,16 @@
-"""Why a header is not accepted; each says whose fault that is."""
+"""The reasons for rejecting the header of a connection or datagram from another host, with their likely causes."""
 
 from __future__ import annotations
 
 
-class Refused(Exception):
-    """The caller does not get in. `reason` is one word for counters and log lines."""
+class HeaderRefused(Exception):
+    """A header was rejected. `reason` is one word for counters and log lines."""
 
     reason = "malformed"
 
 
-class Truncated(Refused):
-    """No fault yet: so far all is well, but the header has `needs` bytes at least."""
+class Truncated(HeaderRefused):
+    """The header is valid so far, but incomplete. It has at least `needs` bytes."""
 
     reason = "missing"
 
@@ -19,43 +19,45 @@ class Truncated(Refused):
         self.needs = needs
 
 
-class Timeout(Refused):
+class Timeout(HeaderRefused):
     """The header did not arrive in time."""
 
     reason = "timeout"
 
 
-class Malformed(Refused):
-    """Not a header that this version writes: the caller's software is another, or the bytes were damaged."""
+class MalformedHeader(HeaderRefused):
+    """The header is not in this version's format: the peer runs other software, or the bytes were corrupted."""
 
     reason = "malformed"
 
 
-class Missing(Malformed):
-    """No header at all: the caller is no host of a cluster, and should have come another way."""
+class Missing(MalformedHeader):
+    """There is no header at all: the peer is not a host of a cluster, and should not use this port."""
 
     reason = "missing"
 
 
-class Unauthenticated(Refused):
-    """Nobody with a key of this cluster wrote it: forged, changed on its way, or of a key no longer in use."""
+class Unauthenticated(HeaderRefused):
+    """No key of this cluster authenticates the header: it was forged, altered in transit, or uses a retired key."""
 
     reason = "forged"
 
 
-class Misdirected(Refused):
-    """Authentic, but meant for another service or instance: sent on by somebody, or an old address used again."""
+class Misdirected(HeaderRefused):
+    """The header is authentic, but for another service or instance: it was redirected, or an old address was reused."""
 
     reason = "misdirected"
 
 
-class Stale(Refused):
-    """Authentic, but for an earlier opening of this very listener: the caller's table is behind, or it is a replay."""
+class Stale(HeaderRefused):
+    """The header is authentic, but for an earlier epoch of this listener: the peer's table is outdated, or it is a
+    replay.
+    """
 
     reason = "stale"
 
 
-class Replayed(Refused):
-    """Authentic, but seen before, or too old to tell."""
+class Replayed(HeaderRefused):
+    """The header is authentic, but its counter was seen before or is too old to check."""
 
     reason = "replayed"

@@ -1,89 +1,93 @@
-"""Which counters of a sender have been seen: a sliding window (RFC 4303, 3.4.3; a ring of words as in RFC 6479).
+"""Replay protection: a sliding window of each sender's counters (RFC 4303, 3.4.3; a ring of words as in RFC 6479).
 
-It lives in a piece of memory that its owner may share with a process after this one. That one may find it in the
-middle of a change: then at worst it takes a fresh counter for one that was seen.
+The windows can live in shared memory that a successor process takes over. If the previous process died during an
+update, the worst result is that a fresh counter is rejected as a replay.
 """
 
 from __future__ import annotations
 
 import struct
 
-#: So far behind the latest a counter may be: connects whose packets the network lost for seconds come late.
+#: How far a counter may lag behind the highest. A connect can arrive seconds late if its packets were lost.
 SIZE = 8192
-#: So many senders one listener remembers; each is a worker of another host, in one of its lives.
-SENDERS = 4096
+#: The maximum number of senders for one listener. A sender is one run of a worker process on another host.
+MAX_SENDERS = 4096
 
-_WORDS = SIZE // 64 + 1  # one more than the counters fill, which may begin within a word
-_WINDOW = 8 * (1 + _WORDS)
-_COUNT, _SENDER = struct.Struct("=Q"), 8
-#: Bytes of memory for the windows of all senders; zeroes at the beginning.
-MEMORY = _COUNT.size + SENDERS * (_SENDER + _WINDOW)
+_WORDS = SIZE // 64 + 1  # one extra, because the window may start in the middle of a word
+_WINDOW_BYTES = 8 * (1 + _WORDS)
+_COUNT, _SENDER_SIZE = struct.Struct("=Q"), 8
+#: The bytes of memory for the windows of all senders. They must initially be zero.
+MEMORY_SIZE = _COUNT.size + MAX_SENDERS * (_SENDER_SIZE + _WINDOW_BYTES)
 
 
 class Window:
-    """One sender's counters: the latest, then a bit for each of the last ones."""
+    """One sender's window: the highest counter, followed by one bit for each recent counter."""
 
     __slots__ = ("_words",)
 
     def __init__(self, memory: memoryview | None = None) -> None:
-        self._words = memoryview(bytearray(_WINDOW) if memory is None else memory).cast("Q")
+        self._words = memoryview(bytearray(_WINDOW_BYTES) if memory is None else memory).cast("Q")
 
     def add(self, counter: int) -> bool:
-        """Take a counter (1 or more, below 2^64) for seen; False when it was, or is too far behind to tell."""
+        """Record a counter (1 to 2^64 - 1). Return False if it was seen before, or is too old to check."""
         words = self._words
-        top = words[0]
+        highest = words[0]
         word, bit = counter >> 6, 1 << (counter & 63)
-        place = 1 + word % _WORDS
-        if counter > top:
+        index = 1 + word % _WORDS
+        if counter > highest:
             words[0] = counter
-            if word != top >> 6:
-                for passed in range(max(top >> 6, word - _WORDS) + 1, word + 1):
-                    words[1 + passed % _WORDS] = 0
-        elif top - counter >= SIZE or counter < 1 or words[place] & bit:
+            if word != highest >> 6:
+                for skipped in range(max(highest >> 6, word - _WORDS) + 1, word + 1):
+                    words[1 + skipped % _WORDS] = 0
+        elif highest - counter >= SIZE or counter < 1 or words[index] & bit:
             return False
-        words[place] |= bit
+        words[index] |= bit
         return True
 
 
 class Windows:
-    """Those of all senders to one listener, from the moment when its epoch was chosen.
+    """The windows of all senders to one listener, since that chose its epoch (the random id that headers must name).
 
-    None is ever forgotten, for its headers could be played again. When `full`, the listener needs a new epoch,
-    which makes all earlier headers stale, and new windows.
+    No sender is ever forgotten, because its headers could then be replayed. When `full`, the listener needs a new
+    epoch, which makes all earlier headers stale, and new windows.
     """
 
     def __init__(self, memory: memoryview | None = None) -> None:
-        """`memory`: MEMORY bytes, as windows before these have left them; senders are then named by 8 bytes."""
+        """`memory` has MEMORY_SIZE bytes, possibly left by a previous process. With it, sender ids must have 8
+        bytes.
+        """
         self._memory = memory
-        self._of: dict[bytes, Window] = {}
+        self._by_sender: dict[bytes, Window] = {}
         if memory is not None:
-            for number in range(min(_COUNT.unpack_from(memory)[0], SENDERS)):
-                sender, window = self._places(memory, number)
-                self._of[bytes(sender)] = Window(window)
+            for number in range(min(_COUNT.unpack_from(memory)[0], MAX_SENDERS)):
+                sender, window = self._slot(memory, number)
+                self._by_sender[bytes(sender)] = Window(window)
 
     @property
     def full(self) -> bool:
-        return len(self._of) >= SENDERS
+        return len(self._by_sender) >= MAX_SENDERS
 
     def add(self, sender: bytes, counter: int) -> bool:
-        """As `Window.add`; False also for one sender too many."""
-        window = self._of.get(sender)
+        """Like `Window.add`, but also return False for a new sender if the windows are full."""
+        window = self._by_sender.get(sender)
         if window is None:
             if self.full:
                 return False
-            window = self._of[sender] = self._begin(sender)
+            window = self._by_sender[sender] = self._new_window(sender)
         return window.add(counter)
 
-    def _begin(self, sender: bytes) -> Window:
+    def _new_window(self, sender: bytes) -> Window:
         if self._memory is None:
             return Window()
-        name, window = self._places(self._memory, len(self._of))
+        name, window = self._slot(self._memory, len(self._by_sender))
         name[:] = sender
-        _COUNT.pack_into(self._memory, 0, len(self._of) + 1)
+        _COUNT.pack_into(self._memory, 0, len(self._by_sender) + 1)
         return Window(window)
 
     @staticmethod
-    def _places(memory: memoryview, number: int) -> tuple[memoryview, memoryview]:
-        """Where a sender's name and its window stand."""
-        at = _COUNT.size + number * (_SENDER + _WINDOW)
-        return memory[at : at + _SENDER], memory[at + _SENDER : at + _SENDER + _WINDOW]
+    def _slot(memory: memoryview, number: int) -> tuple[memoryview, memoryview]:
+        """Return the memory of a sender's id, and of its window."""
+        offset = _COUNT.size + number * (_SENDER_SIZE + _WINDOW_BYTES)
+        return memory[offset : offset + _SENDER_SIZE], memory[
+            offset + _SENDER_SIZE : offset + _SENDER_SIZE + _WINDOW_BYTES
+        ]

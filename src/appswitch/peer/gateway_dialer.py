@@ -34,7 +34,7 @@ class Declined(OSError):
 class GatewayDialer(Dialer):
     """CONNECTED means that a gateway has sent its final `reply`, which may be the destination's refusal."""
 
-    reply: egress.Reply
+    reply: egress.GatewayReply
 
     def __init__(self, hosts: Hosts, rows: Iterable[Service], clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(hosts, rows, LAST_TIMEOUT, clock)
@@ -47,10 +47,10 @@ class GatewayDialer(Dialer):
         self._suspects: list[Service] = []
         self._overloaded = False
 
-    def replied(self, reply: egress.Reply) -> bool:
+    def replied(self, reply: egress.GatewayReply) -> bool:
         """Whether this reply of the current gateway is final. Raises Declined to fail over."""
         now = self._clock()
-        if reply.code == egress.HEARD:
+        if reply.code == egress.ACKNOWLEDGED:
             self._acknowledged_at = now
             timeout = CONNECT_TIMEOUT * 2 ** self._suspects.count(self.row) if self.more else DESTINATION_TIMEOUT
             self.extend(min(timeout, self._give_up_at - now))

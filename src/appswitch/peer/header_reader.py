@@ -13,7 +13,7 @@ from dataclasses import dataclass
 from typing import Any, Generic, Protocol, TypeVar
 
 from appswitch.header import proxy2
-from appswitch.header.refused import Missing, Refused, Timeout, Truncated
+from appswitch.header.refused import HeaderRefused, Missing, Timeout, Truncated
 from appswitch.peer.tcp import reset
 from appswitch.table.counters import Counters
 
@@ -45,7 +45,7 @@ class Inbound(Generic[T]):
     #: Receives the content, and owns the socket from then on.
     accept: Callable[[T], None]
     #: Receives the reason why the connection was reset.
-    rejected: Callable[[Refused], None]
+    rejected: Callable[[HeaderRefused], None]
     #: Connections of one group share a limit.
     group: int = 0
     received: bytes = b""
@@ -53,7 +53,7 @@ class Inbound(Generic[T]):
     def receive(self) -> T:
         """Raises Truncated if the header is still incomplete, or another Refused."""
         try:
-            if not (piece := self.sock.recv(proxy2.LARGEST + 1, _PEEK)):
+            if not (piece := self.sock.recv(proxy2.MAX_SIZE + 1, _PEEK)):
                 raise ConnectionResetError
             try:
                 size, content = self.parse(self.received + piece)
@@ -84,7 +84,7 @@ class HeaderReader:
         except Truncated:
             if inbound not in self.waiting:
                 self._wait(inbound)
-        except Refused as refused:
+        except HeaderRefused as refused:
             self._reject(inbound, refused)
         else:
             self._stop_waiting(inbound)
@@ -110,7 +110,7 @@ class HeaderReader:
             if not self._groups[inbound.group]:
                 del self._groups[inbound.group]
 
-    def _reject(self, inbound: Inbound[T], refused: Refused) -> None:
+    def _reject(self, inbound: Inbound[T], refused: HeaderRefused) -> None:
         self._stop_waiting(inbound)
         inbound.process.counters.add(f"header_{refused.reason}")  # first: whoever sees the reset finds it counted
         reset(inbound.sock)

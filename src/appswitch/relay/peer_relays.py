@@ -16,10 +16,10 @@ from dataclasses import dataclass
 
 from appswitch.dns.forward import Stats
 from appswitch.header import datagram
-from appswitch.header.datagram import Datagram, Sender
+from appswitch.header.datagram import Datagram, DatagramCounters
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import Parts, cut, goes_whole
-from appswitch.header.refused import Refused, Unauthenticated
+from appswitch.header.parts import Reassembler, fits_one_packet, split
+from appswitch.header.refused import HeaderRefused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.ports import bind_in
@@ -80,16 +80,16 @@ class PeerRelays:
         self._node = LocalNode()
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
-        self._sender = Sender(os.urandom)
+        self._sender = DatagramCounters(os.urandom)
         self._windows = Windows()
-        self._parts = Parts(loop, lambda: stats.add("udp_incomplete"))
+        self._parts = Reassembler(loop, lambda: stats.add("udp_incomplete"))
         #: Called when this process has started a new epoch by itself, which must then be published.
         self.on_new_epoch: Callable[[], None] = lambda: None
 
     @property
     def epoch(self) -> bytes:
         """This process's epoch, or b"" without an address. Each UDP row of the table carries it and `address`."""
-        return self._sender.life if self.address[0] else b""
+        return self._sender.incarnation if self.address[0] else b""
 
     @property
     def address(self) -> tuple[str, int]:
@@ -112,7 +112,7 @@ class PeerRelays:
             bool(previous.host),
         )
         self._ring = KeyRing(node.keys) if node.host and node.keys else None
-        if not self._sender.life.startswith(tunnel.host_bytes(node.address)):
+        if not self._sender.incarnation.startswith(tunnel.host_bytes(node.address)):
             self._new_epoch()
         if moved or (self._socket is None and node.address):
             self.close()
@@ -122,7 +122,7 @@ class PeerRelays:
     def _new_epoch(self) -> None:
         """Start a new epoch with empty anti-replay windows. The epoch begins with a mark of the tunnel address."""
         mark = tunnel.host_bytes(self._node.address)
-        self._sender, self._windows = Sender(lambda size: mark + os.urandom(size - len(mark))), Windows()
+        self._sender, self._windows = DatagramCounters(lambda size: mark + os.urandom(size - len(mark))), Windows()
 
     def _open(self) -> None:
         local_address = self._node.local
@@ -161,7 +161,7 @@ class PeerRelays:
             peer.kind if kind is None else kind,
             traffic_class,
             peer.epoch,
-            self._sender.life,
+            self._sender.incarnation,
             self._sender.next(peer.epoch),
             peer.instance,
             peer.source,
@@ -172,7 +172,7 @@ class PeerRelays:
             payload,
             peer.party,
         )
-        parts = (whole,) if goes_whole(whole) else cut(whole, self._sender.next(peer.epoch))
+        parts = (whole,) if fits_one_packet(whole) else split(whole, self._sender.next(peer.epoch))
         with suppress(OSError):  # dropped: the queue is full, or the network is down
             for part in parts:
                 self._socket.sendto(datagram.encode(part, self._ring), socket.MSG_DONTWAIT, peer.address)
@@ -197,9 +197,9 @@ class PeerRelays:
             if self._ring is None:
                 continue
             try:
-                received = datagram.verify(data, self._ring, self._sender.life, self._windows)
+                received = datagram.verify(data, self._ring, self._sender.incarnation, self._windows)
                 self._check_source(received, address[0])
-            except Refused as refused:
+            except HeaderRefused as refused:
                 self._stats.add(f"udp_{refused.reason}")
                 continue
             if self._windows.full:  # no sender's window may be evicted, so start a new epoch and publish it

@@ -1,7 +1,8 @@
-"""X.509 certificates of the authority and of hosts. They are valid from 1950 to 9999, so clocks do not matter.
+"""Issues and verifies the X.509 certificates of a secure cluster. They are valid from 1950 to 9999, so clocks do not
+matter.
 
-A host's certificate binds its name (the common name), its Ed25519 key, its tunnel address, and two URIs:
-`wireguard:` with its tunnel key in hex, and `token:` with the id of the token that admitted it.
+A host's certificate binds its name (the common name), its Ed25519 key, its tunnel address, and two URIs: `wireguard:`
+with its tunnel key in hex, and `token:` with the id of the token that admitted it.
 """
 
 from __future__ import annotations
@@ -21,22 +22,22 @@ from cryptography.x509.oid import NameOID
 from appswitch.model import tunnel
 from appswitch.trust.signing import KEY_SIZE, Signer, Untrusted, is_signed, raw
 
-_FIRST, _LAST = datetime.datetime(1950, 1, 1), datetime.datetime(9999, 12, 31, 23, 59, 59)
+_NOT_BEFORE, _NOT_AFTER = datetime.datetime(1950, 1, 1), datetime.datetime(9999, 12, 31, 23, 59, 59)
 _WIREGUARD, _TOKEN = "wireguard:", "token:"
-#: DER between the signed part and the signature: the algorithm, and the head of a string of 512 bits.
+#: The DER bytes between the signed part and the signature: the algorithm, and the header of a 512-bit string.
 _ED25519_SIGNATURE = bytes.fromhex("300506032b6570034100")
 
 
-class Request(NamedTuple):
-    """What a new host asks to have certified."""
+class CertificateRequest(NamedTuple):
+    """The name and public keys that a new host asks to have certified."""
 
     name: str
     key: bytes
     tunnel_key: bytes
 
 
-class Host(NamedTuple):
-    """`serial` is higher than all that the issuing admin knew. `token` is "" if it joined without one."""
+class CertifiedHost(NamedTuple):
+    """A verified host certificate. `serial` exceeds all that the issuing admin knew. `token` is "" if it used none."""
 
     name: str
     key: bytes
@@ -48,7 +49,7 @@ class Host(NamedTuple):
 
 
 class Authority:
-    """The public side. Raises Untrusted if `der` is not a certificate."""
+    """The public side of the cluster's certificate authority. Raises Untrusted if `der` is not a certificate."""
 
     def __init__(self, der: bytes) -> None:
         with _parsing("the authority's certificate"):
@@ -59,11 +60,13 @@ class Authority:
     @classmethod
     def create(cls, signer: Signer, label: str) -> Authority:
         name = _name(f"AppSwitch cluster {label}")
-        usage = x509.KeyUsage(True, False, False, False, False, True, False, False, False)  # TLS and certificates
+        # DigitalSignature, keyCertSign.
+        usage = x509.KeyUsage(True, False, False, False, False, True, False, False, False)
         builder = _builder(name, name, signer.public, 1).add_extension(x509.BasicConstraints(True, 0), critical=True)
         return cls(builder.add_extension(usage, critical=True).sign(signer.key, None).public_bytes(Encoding.DER))
 
-    def issue(self, signer: Signer, request: Request, address: str, token: str, serial: int) -> bytes:
+    def issue(self, signer: Signer, request: CertificateRequest, address: str, token: str, serial: int) -> bytes:
+        """Return a new host certificate in DER. `signer` must hold the authority's key."""
         uris = _WIREGUARD + request.tunnel_key.hex(), _TOKEN + token
         names = [x509.IPAddress(IPv4Address(address)), *map(x509.UniformResourceIdentifier, uris)]
         return (
@@ -74,8 +77,8 @@ class Authority:
             .public_bytes(Encoding.DER)
         )
 
-    def host(self, der: bytes) -> Host:
-        """Raises Untrusted unless this authority has issued it to a host."""
+    def host(self, der: bytes) -> CertifiedHost:
+        """Verify and parse a host's certificate. Raises Untrusted unless this authority issued it to a host."""
         with _parsing("a host's certificate"):
             certificate = x509.load_der_x509_certificate(der)
             if not is_signed(self.key, b"", certificate.tbs_certificate_bytes, certificate.signature):
@@ -86,14 +89,14 @@ class Authority:
             [address] = map(str, names.get_values_for_type(x509.IPAddress))
             if not tunnel.is_tunnel_address(address):
                 raise ValueError(address)
-            return Host(*_request(certificate), address, _uri(names, _TOKEN), certificate.serial_number, der)
+            return CertifiedHost(*_request(certificate), address, _uri(names, _TOKEN), certificate.serial_number, der)
 
     def export(self, signer: Signer) -> bytes:
-        """The certificate and the secret key, as PEM."""
+        """Return the authority's certificate and private key, as PEM."""
         return pem(self.der) + signer.pem()
 
     def signer_from(self, exported: bytes) -> Signer:
-        """Raises Untrusted unless it has this authority's key."""
+        """Load the private key from the result of `export`. Raises Untrusted unless it is this authority's."""
         with _parsing("the file"):
             key = load_pem_private_key(exported, None)
         if not isinstance(key, Ed25519PrivateKey) or raw(key.public_key()) != self.key:
@@ -102,14 +105,14 @@ class Authority:
 
 
 def make_request(signer: Signer, name: str, tunnel_key: bytes) -> bytes:
-    """A PKCS #10 request, which proves that the host has its key."""
+    """Return a PKCS #10 request in DER, which proves that the host holds its private key."""
     names = x509.SubjectAlternativeName([x509.UniformResourceIdentifier(_WIREGUARD + tunnel_key.hex())])
     builder = x509.CertificateSigningRequestBuilder().subject_name(_name(name)).add_extension(names, critical=False)
     return builder.sign(signer.key, None).public_bytes(Encoding.DER)
 
 
-def read_request(der: bytes) -> Request:
-    """Raises Untrusted."""
+def read_request(der: bytes) -> CertificateRequest:
+    """Verify and parse a PKCS #10 request. Raises Untrusted if it is invalid."""
     with _parsing("the certificate request"):
         signed = x509.load_der_x509_csr(der)
         request = _request(signed)
@@ -127,20 +130,21 @@ _Signed = x509.Certificate | x509.CertificateSigningRequest
 
 @contextmanager
 def _parsing(what: str) -> Iterator[None]:
+    """Convert any exception in the block to Untrusted."""
     try:
         yield
     except Untrusted:
         raise
-    except Exception:  # cryptography has many unrelated ones
+    except Exception:  # cryptography raises many unrelated types
         raise Untrusted(f"{what} is malformed") from None
 
 
-def _request(signed: _Signed) -> Request:
+def _request(signed: _Signed) -> CertificateRequest:
     [name] = signed.subject.get_attributes_for_oid(NameOID.COMMON_NAME)
     tunnel_key = bytes.fromhex(_uri(_alternative_names(signed), _WIREGUARD))
     if len(tunnel_key) != KEY_SIZE:
         raise ValueError("not a WireGuard key")
-    return Request(str(name.value), _key_of(signed), tunnel_key)
+    return CertificateRequest(str(name.value), _key_of(signed), tunnel_key)
 
 
 def _key_of(signed: _Signed) -> bytes:
@@ -155,8 +159,8 @@ def _alternative_names(signed: _Signed) -> x509.SubjectAlternativeName:
 
 
 def _uri(names: x509.SubjectAlternativeName, scheme: str) -> str:
-    [found] = (uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.startswith(scheme))
-    return found.removeprefix(scheme)
+    [match] = (uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.startswith(scheme))
+    return match.removeprefix(scheme)
 
 
 def _name(text: str) -> x509.Name:
@@ -164,4 +168,6 @@ def _name(text: str) -> x509.Name:
 
 
 def _builder(subject: x509.Name, issuer: x509.Name, key: bytes, serial: int) -> x509.CertificateBuilder:
-    return x509.CertificateBuilder(issuer, subject, Ed25519PublicKey.from_public_bytes(key), serial, _FIRST, _LAST)
+    return x509.CertificateBuilder(
+        issuer, subject, Ed25519PublicKey.from_public_bytes(key), serial, _NOT_BEFORE, _NOT_AFTER
+    )

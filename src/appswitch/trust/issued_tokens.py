@@ -1,4 +1,4 @@
-"""The join tokens that one admin has issued. It keeps only their hashes."""
+"""The join tokens that one admin host of a secure cluster has issued. Only the hashes of their secrets are stored."""
 
 from __future__ import annotations
 
@@ -11,11 +11,14 @@ from typing import NamedTuple
 from appswitch.trust.signing import Untrusted
 
 MAX_TOKENS = 256
-_NEW = "create another with `appswitch token` on an admin host"
+_NEW_TOKEN_HINT = "create another with `appswitch token` on an admin host"
 
 
-class Issued(NamedTuple):
-    """`expires`: Unix time on the admin. `max_uses` 0: no limit. `hosts`: a pattern of the names that it admits."""
+class IssuedToken(NamedTuple):
+    """One issued token. `expires` is in Unix time on the admin, and a `max_uses` of 0 means no limit.
+
+    `hosts` is a glob pattern of the host names that it admits.
+    """
 
     digest: str
     expires: float
@@ -36,7 +39,7 @@ class Issued(NamedTuple):
         return False
 
     def state(self, now: float, burned: Container[str]) -> str:
-        """`burned`: the ids of tokens that removed hosts know."""
+        """Return "valid", or why the token is not. `burned` has the ids of tokens that removed hosts know."""
         if self.revoked or self.id in burned:
             return "revoked"
         if now >= self.expires:
@@ -48,29 +51,34 @@ def digest_of(secret: bytes) -> str:
     return hashlib.sha256(secret).hexdigest()
 
 
-def with_new(tokens: Iterable[Issued], new: Issued, now: float, burned: Container[str]) -> list[Issued]:
-    """Makes room by forgetting the oldest that is no longer valid. Raises Untrusted if all are."""
-    kept = list(tokens)
-    if len(kept) >= MAX_TOKENS:
-        stale = next((token for token in kept if token.state(now, burned) != "valid"), None)
+def with_token(
+    tokens: Iterable[IssuedToken], new: IssuedToken, now: float, burned: Container[str]
+) -> list[IssuedToken]:
+    """Add a token, dropping the oldest invalid one if the list is full. Raises Untrusted if all are still valid."""
+    remaining = list(tokens)
+    if len(remaining) >= MAX_TOKENS:
+        stale = next((token for token in remaining if token.state(now, burned) != "valid"), None)
         if stale is None:
             raise Untrusted(f"there are {MAX_TOKENS} valid tokens: revoke some with `appswitch token revoke ID`")
-        kept.remove(stale)
-    return [*kept, new]
+        remaining.remove(stale)
+    return [*remaining, new]
 
 
-def admitting(
-    tokens: Iterable[Issued], secret: bytes, name: str, now: float, burned: Container[str], *, again: bool
-) -> Issued:
-    """The token that admits this host. `again`: it has a certificate, and repeats a failed join. Raises Untrusted."""
+def admitting_token(
+    tokens: Iterable[IssuedToken], secret: bytes, name: str, now: float, burned: Container[str], *, is_retry: bool
+) -> IssuedToken:
+    """Return the token that admits this host, or raise Untrusted.
+
+    `is_retry` means that the host already has a certificate and repeats a failed join, so a used-up token is accepted.
+    """
     digest = digest_of(secret)
     token = next((token for token in tokens if hmac.compare_digest(token.digest, digest)), None)
     if token is None:
-        raise Untrusted(f"the admin does not know this token: {_NEW}")
+        raise Untrusted(f"the admin does not know this token: {_NEW_TOKEN_HINT}")
     state = token.state(now, burned)
-    if state != "valid" and not (again and state == "used up"):
+    if state != "valid" and not (is_retry and state == "used up"):
         why = ", because a host that joined with it was removed" if token.id in burned else ""
-        raise Untrusted(f"the token is {state}{why}: {_NEW}")
+        raise Untrusted(f"the token is {state}{why}: {_NEW_TOKEN_HINT}")
     if not fnmatchcase(name.lower(), token.hosts):
         raise Untrusted(f"the token admits only hosts named {token.hosts}, not {name}: set a name with --node-name")
     return token

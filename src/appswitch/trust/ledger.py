@@ -1,13 +1,13 @@
-"""Who belongs to a secure cluster: signed statements that any host can relay, and that merge in any order.
+"""The membership ledger of a secure cluster: signed statements that any host can relay, and that merge in any order.
 
-A statement is one byte for its kind, and then:
+A statement is one byte for its kind, followed by:
 
-    certificate   a host's, in DER
-    endpoint      [key, number, address, gossip port, session, is admin], signed by that host; the highest number holds
+    certificate   a host's certificate, in DER
+    endpoint      [key, number, address, gossip port, session, is admin], signed by that host; the highest number wins
     removal       [key], signed by the authority, or by that host when it leaves
-    stage         [stage], signed by the authority; the highest holds
+    stage         [stage], signed by the authority; the highest wins
 
-The lists are MessagePack, followed by a signature over all before it.
+The lists are MessagePack, followed by a signature of all preceding bytes. A host is identified by its Ed25519 key.
 """
 
 from __future__ import annotations
@@ -20,10 +20,10 @@ from typing import Any, NamedTuple
 import msgpack
 
 from appswitch.model import tunnel
-from appswitch.trust.certificates import Authority, Host, Request
+from appswitch.trust.certificates import Authority, CertificateRequest, CertifiedHost
 from appswitch.trust.signing import SIGNATURE_SIZE, STATEMENT, Signer, Untrusted, is_signed
 
-#: Hosts get certificates; programs' traffic uses the tunnel; nothing else is accepted.
+#: The stages of securing a cluster: hosts get certificates; traffic uses the tunnel; other traffic is rejected.
 ENROLLING, ENCRYPTING, ENFORCED = range(3)
 STAGES = ("enrolling", "encrypting", "enforced")
 MAX_STATEMENT = 2048
@@ -31,8 +31,8 @@ _CERTIFICATE, _ENDPOINT, _REMOVAL, _STAGE = b"c", b"e", b"r", b"s"
 _ID_SIZE = 12
 
 
-class Endpoint(NamedTuple):
-    """Where a host is outside the tunnel. `session` is new whenever its WireGuard has lost its state."""
+class HostEndpoint(NamedTuple):
+    """A host's address outside the tunnel. `session` changes whenever its WireGuard device has lost its state."""
 
     address: str
     gossip_port: int
@@ -41,11 +41,12 @@ class Endpoint(NamedTuple):
 
     @property
     def port(self) -> int:
+        """The host's WireGuard port."""
         return tunnel.port_beside(self.gossip_port)
 
 
 class _Entry(NamedTuple):
-    """Of two statements about one subject, the greater entry holds."""
+    """A verified statement. Of two about the same subject, the one with the greater (rank, statement) wins."""
 
     rank: int
     statement: bytes
@@ -53,14 +54,16 @@ class _Entry(NamedTuple):
 
 
 class Ledger:
+    """The current statements of one cluster, and the membership that follows from them."""
+
     def __init__(self, authority: Authority) -> None:
         self.authority = authority
         self._entries: dict[bytes, dict[bytes, _Entry]] = {
             kind: {} for kind in (_CERTIFICATE, _REMOVAL, _ENDPOINT, _STAGE)
         }
-        #: The statements that hold, by id.
+        #: The current statements, by id.
         self.statements: dict[bytes, bytes] = {}
-        self._members: dict[str, Host] | None = None
+        self._members: dict[str, CertifiedHost] | None = None
         self._digest = b""
 
     @property
@@ -70,12 +73,13 @@ class Ledger:
 
     @property
     def digest(self) -> bytes:
+        """A hash of all current statements, with which two hosts compare their ledgers."""
         self._digest = self._digest or hashlib.sha256(b"".join(sorted(self.statements))).digest()
         return self._digest
 
     @property
-    def members(self) -> dict[str, Host]:
-        """By name. If two admins have certified one name, address or tunnel key twice, the lower serial keeps it."""
+    def members(self) -> dict[str, CertifiedHost]:
+        """The members by name. If two admins certified the same name, address or tunnel key, the lower serial wins."""
         if self._members is None:
             self._members = {}
             taken: set[object] = set()
@@ -86,11 +90,11 @@ class Ledger:
                     taken |= claims
         return self._members
 
-    def certified(self) -> list[Host]:
-        """Removed hosts too."""
+    def certified(self) -> list[CertifiedHost]:
+        """Return all certified hosts, including removed ones."""
         return [entry.value for entry in self._entries[_CERTIFICATE].values()]
 
-    def host(self, key: bytes) -> Host | None:
+    def host(self, key: bytes) -> CertifiedHost | None:
         entry = self._entries[_CERTIFICATE].get(key)
         return entry.value if entry else None
 
@@ -100,29 +104,29 @@ class Ledger:
     def is_removed(self, key: bytes) -> bool:
         return key in self._entries[_REMOVAL]
 
-    def endpoint(self, key: bytes) -> Endpoint | None:
+    def endpoint(self, key: bytes) -> HostEndpoint | None:
         entry = self._entries[_ENDPOINT].get(key)
         return entry.value if entry else None
 
     def announcements(self, key: bytes) -> int:
-        """The number of a host's last endpoint."""
+        """Return the number of a host's latest endpoint statement, or 0."""
         entry = self._entries[_ENDPOINT].get(key)
         return entry.rank if entry else 0
 
     def about(self, key: bytes) -> list[bytes]:
-        """The statements about one host."""
+        """Return the statements about one host."""
         return [entries[key].statement for entries in self._entries.values() if key in entries]
 
     def burned_tokens(self) -> set[str]:
-        """The ids of the tokens that hosts know which an admin has removed."""
+        """Return the ids of the tokens that are compromised, because an admin removed a host that joined with them."""
         return {
-            self._entries[_CERTIFICATE][key].value.token for key, one in self._entries[_REMOVAL].items() if one.rank
+            self._entries[_CERTIFICATE][key].value.token for key, entry in self._entries[_REMOVAL].items() if entry.rank
         }
 
     def merge(self, statements: Iterable[bytes]) -> tuple[bool, int]:
-        """Returns whether anything was new, and how many statements were refused."""
+        """Add statements, certificates first. Return whether any was new, and how many were refused."""
         changed, refused = False, 0
-        for statement in sorted(statements, key=lambda one: one[:1] != _CERTIFICATE):
+        for statement in sorted(statements, key=lambda each: each[:1] != _CERTIFICATE):
             try:
                 changed |= self.add(statement)
             except Untrusted:
@@ -130,7 +134,7 @@ class Ledger:
         return changed, refused
 
     def add(self, statement: bytes) -> bool:
-        """Returns whether it was new. Raises Untrusted."""
+        """Add a statement, and return whether it changed the ledger. Raises Untrusted if it is invalid."""
         if id_of(statement) in self.statements:
             return False
         subject, entry = self._check(statement)
@@ -147,6 +151,7 @@ class Ledger:
         return True
 
     def _check(self, statement: bytes) -> tuple[bytes, _Entry]:
+        """Verify a statement, and return its subject and entry. Raises Untrusted."""
         if len(statement) > MAX_STATEMENT:
             raise Untrusted("a statement is too long")
         if statement[:1] == _CERTIFICATE:
@@ -154,24 +159,26 @@ class Ledger:
             return host.key, _Entry(-host.serial, statement, host)
         signed, signature = statement[:-SIGNATURE_SIZE], statement[-SIGNATURE_SIZE:]
 
-        def is_by(key: bytes) -> bool:
+        def is_signed_by(key: bytes) -> bool:
             return is_signed(key, STATEMENT, signed, signature)
 
         match signed[:1], _unpack(signed[1:]):
-            case b"s", [int(stage), *_] if is_by(self.authority.key):
+            case b"s", [int(stage), *_] if is_signed_by(self.authority.key):
                 return b"", _Entry(stage, statement, None)
-            case b"r", [bytes(key), *_] if self.host(key) and ((by_admin := is_by(self.authority.key)) or is_by(key)):
+            case b"r", [bytes(key), *_] if self.host(key) and (
+                (by_admin := is_signed_by(self.authority.key)) or is_signed_by(key)
+            ):
                 return key, _Entry(by_admin, statement, None)
             case b"e", [bytes(key), int(number), str(address), int(port), bytes(session), bool(is_admin), *_] if (
-                self.host(key) and number < 1 << 62 and _is_endpoint(address, port) and is_by(key)
+                self.host(key) and number < 1 << 62 and _is_endpoint(address, port) and is_signed_by(key)
             ):
-                return key, _Entry(number, statement, Endpoint(address, port, session, is_admin))
+                return key, _Entry(number, statement, HostEndpoint(address, port, session, is_admin))
         raise Untrusted("a statement is malformed, or not signed by its author")
 
-    # Statements to add
+    # Creating statements, which the caller then adds
 
-    def certificate(self, signer: Signer, request: Request, token: str) -> bytes:
-        """Raises Untrusted if a member has the name or the tunnel key."""
+    def certificate(self, signer: Signer, request: CertificateRequest, token: str) -> bytes:
+        """Issue a certificate and return its statement. Raises Untrusted if a member has the name or the tunnel key."""
         for host in self.members.values():
             if host.name.lower() == request.name.lower() or host.tunnel_key == request.tunnel_key:
                 raise Untrusted(
@@ -181,22 +188,25 @@ class Ledger:
         hosts = self.certified()
         address = tunnel.free_address(request.key, {host.address for host in hosts})
         serial = 1 + max((host.serial for host in hosts), default=1)
-        return presented(self.authority.issue(signer, request, address, token, serial))
+        return certificate_statement(self.authority.issue(signer, request, address, token, serial))
 
-    def moved(self, signer: Signer, endpoint: Endpoint) -> bytes:
+    def endpoint_statement(self, signer: Signer, endpoint: HostEndpoint) -> bytes:
+        """Return the statement that announces the signer's new endpoint."""
         return _sign(signer, _ENDPOINT, [signer.public, self.announcements(signer.public) + 1, *endpoint])
 
 
-def presented(der: bytes) -> bytes:
-    """The statement of a certificate."""
+def certificate_statement(der: bytes) -> bytes:
+    """Return the statement for a certificate."""
     return _CERTIFICATE + der
 
 
 def removal(signer: Signer, key: bytes) -> bytes:
+    """Return the statement that removes the host with this key."""
     return _sign(signer, _REMOVAL, [key])
 
 
-def advance(signer: Signer, stage: int) -> bytes:
+def stage_statement(signer: Signer, stage: int) -> bytes:
+    """Return the statement that advances the cluster to this stage."""
     return _sign(signer, _STAGE, [stage])
 
 
@@ -212,12 +222,12 @@ def _sign(signer: Signer, kind: bytes, fields: list[object]) -> bytes:
 def _unpack(data: bytes) -> object:
     try:
         return msgpack.unpackb(data)
-    except Exception:  # msgpack has many
+    except Exception:  # msgpack raises many unrelated types
         return None
 
 
 def _is_endpoint(address: str, gossip_port: int) -> bool:
-    """It goes into WireGuard's configuration as text."""
+    """Validate an endpoint strictly, because it goes into WireGuard's configuration as text."""
     try:
         is_plain = str(ipaddress.ip_address(address)) == address and "%" not in address
     except ValueError:

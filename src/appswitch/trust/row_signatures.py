@@ -1,4 +1,7 @@
-"""A host signs each version of its rows as a whole. So others can relay both a change and the state after it."""
+"""Signs and verifies the rows that hosts of a secure cluster replicate (cluster/replica.py).
+
+A host signs all of its rows at each version, so one signature lets others relay both a change and the resulting state.
+"""
 
 from __future__ import annotations
 
@@ -14,23 +17,25 @@ _VERSION = struct.Struct("!QQ")
 
 
 class RowSignatures:
-    """`key_of` gives a member's public key. `refused` gets the host and signature of each state that fails."""
+    """`key_of` returns a member's public key. `on_invalid` is called with the host and signature that fail to
+    verify.
+    """
 
     def __init__(
-        self, signer: Signer, key_of: Callable[[str], bytes | None], refused: Callable[[str, bytes], None]
+        self, signer: Signer, key_of: Callable[[str], bytes | None], on_invalid: Callable[[str, bytes], None]
     ) -> None:
-        self._signer, self._key_of, self._refused = signer, key_of, refused
+        self._signer, self._key_of, self._on_invalid = signer, key_of, on_invalid
 
     def sign(self, version: tuple[int, int], rows: Mapping[bytes, bytes]) -> bytes:
         return self._signer.sign(ROWS, _summary(version, rows))
 
     def verify(self, host: str, version: tuple[int, int], rows: Mapping[bytes, bytes], signature: bytes) -> bool:
         key = self._key_of(host)
-        if key is None:  # removed, or its certificate is still on its way
+        if key is None:  # the host was removed, or its certificate has not arrived yet
             return False
         if is_signed(key, ROWS, _summary(version, rows), signature):
             return True
-        self._refused(host, signature)
+        self._on_invalid(host, signature)
         return False
 
 

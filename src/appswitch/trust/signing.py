@@ -1,4 +1,7 @@
-"""Ed25519 signatures. Each begins with its purpose, so that none can stand in for another, or for X.509's or TLS's."""
+"""Ed25519 signatures for a secure cluster.
+
+The signed data starts with its purpose, so that no signature can be reused for another purpose, or for X.509 or TLS.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ STATEMENT, ROWS, POLICY, REQUEST = (f"appswitch {name} 1\0".encode() for name in
 
 
 class Untrusted(ValueError):
-    """Something is malformed, or not signed by whom it must be."""
+    """Data is malformed, or lacks the required signature."""
 
 
 class Signer:
-    """Raises ValueError if `secret` is not a key."""
+    """An Ed25519 key pair. Raises ValueError if `secret` is not a private key."""
 
     def __init__(self, secret: bytes) -> None:
         self.secret, self.key = secret, Ed25519PrivateKey.from_private_bytes(secret)
@@ -49,10 +52,10 @@ def raw(key: Ed25519PublicKey | X25519PublicKey) -> bytes:
 
 
 def tunnel_key(secret: bytes) -> bytes:
-    """The public key of a WireGuard secret."""
+    """Return the public key for a WireGuard private key."""
     return raw(X25519PrivateKey.from_private_bytes(secret).public_key())
 
 
 def fingerprint(data: bytes) -> str:
-    """For people to compare."""
+    """Return a short hash that users can compare by eye."""
     return hashlib.sha256(data).hexdigest()[:32]

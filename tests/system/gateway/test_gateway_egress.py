@@ -182,7 +182,7 @@ def test_a_header_of_another_key_leads_nowhere(edge):
     row, party = egress.row(place, far, 7), Party("x", far)
     header = Sender(os.urandom).write(KeyRing([bytes(32)]), row, far, 1, far, 7, (), party)
     with edge.b.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)) as sock:
-        sock.sendall(header + egress.PATIENT)
+        sock.sendall(header + egress.BLOCKING)
         with pytest.raises(ConnectionResetError):
             sock.recv(100)
     assert edge.g1.counters()["header_forged"] == 1

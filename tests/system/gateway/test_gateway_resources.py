@@ -33,7 +33,7 @@ def dial(edge):
     place = real_port(edge.g1)
     ring, far = KeyRing([keys.derive(token.decode(edge.token).secret, keys.HEADER)]), pack(OUTSIDE4)
 
-    def start(port, mode=egress.PATIENT):
+    def start(port, mode=egress.BLOCKING):
         sock = stack.enter_context(edge.a.namespace.call(lambda: socket.create_connection(place.address, DEADLINE)))
         header = Sender(os.urandom).write(ring, egress.row(place, far, port), far, 1, far, port, (), Party("x", far))
         sock.sendall(header + mode)
@@ -49,7 +49,7 @@ def reply(sock):
 
 def outcome(sock):
     code = reply(sock)
-    return reply(sock) if code == egress.HEARD else code
+    return reply(sock) if code == egress.ACKNOWLEDGED else code
 
 
 @contextmanager
@@ -69,7 +69,7 @@ def is_dialing(edge):
 def test_the_connect_to_a_destination_ends_with_its_client(edge, dial, give_up):
     with dropping(edge.outside, "tcp dport 9"):
         sock = dial(9)
-        assert reply(sock) == egress.HEARD
+        assert reply(sock) == egress.ACKNOWLEDGED
         await_open(edge.g1, 0, 1)
         give_up(sock)
         await_open(edge.g1, 0, 0)
@@ -79,15 +79,15 @@ def test_the_connect_to_a_destination_ends_with_its_client(edge, dial, give_up):
 def test_a_destination_that_is_back_is_reached_at_once(edge, dial):
     with edge.server(OUTSIDE4, 10):
         with dropping(edge.outside, "tcp dport 10"):
-            assert outcome(dial(10, egress.HURRIED)) == errno.ETIMEDOUT
-        assert outcome(dial(10, egress.HURRIED)) == 0
+            assert outcome(dial(10, egress.NONBLOCKING)) == errno.ETIMEDOUT
+        assert outcome(dial(10, egress.NONBLOCKING)) == 0
 
 
 def test_a_hurried_client_may_half_close_before_the_destination_has_answered(edge, dial):
     with edge.server(OUTSIDE4, 11):
-        assert outcome(dial(11, egress.HURRIED)) == 0
+        assert outcome(dial(11, egress.NONBLOCKING)) == 0
         with dropping(edge.outside, "tcp dport 11 tcp flags == syn"):
-            sock = dial(11, egress.HURRIED)
+            sock = dial(11, egress.NONBLOCKING)
             assert outcome(sock) == 0
             sock.shutdown(socket.SHUT_WR)
         assert sock.recv(100) == b"10.78.0.1"
@@ -132,7 +132,7 @@ def test_egress_at_its_limit_neither_evicts_nor_refuses_clients_from_outside(edg
     wait_until(lambda: ":446 " in edge.g1.namespace.do("ss", "-ltn"), lambda: "the port")
     with edge.connect(446) as silent, dropping(edge.outside, "tcp dport 9"):
         await_open(edge.g1, 1, 0)
-        assert [reply(dial(9)) for _ in range(LIMIT + 1)] == [egress.HEARD] * LIMIT + [errno.ENOBUFS]
+        assert [reply(dial(9)) for _ in range(LIMIT + 1)] == [egress.ACKNOWLEDGED] * LIMIT + [errno.ENOBUFS]
         with edge.connect(447) as sock:
             assert sock.recv(100)
             assert echoes(sock)

@@ -13,7 +13,7 @@ from appswitch.gateway import egress_datagrams
 from appswitch.header import egress
 from appswitch.header.connection import Sender
 from appswitch.header.keys import KeyRing
-from appswitch.header.window import SENDERS
+from appswitch.header.window import MAX_SENDERS
 from appswitch.linux.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
@@ -56,10 +56,10 @@ def test_the_real_port_gets_a_new_epoch_when_its_replay_memory_is_full(edge):
 
     def ask_as_new_senders():
         row = egress.row(place, denied, 9)
-        for _ in range(SENDERS):
+        for _ in range(MAX_SENDERS):
             with socket.create_connection(place.address, DEADLINE) as sock:
                 header = Sender(os.urandom).write(ring, row, denied, 1, denied, 9, (), Party("x", denied))
-                sock.sendall(header + egress.PATIENT)
+                sock.sendall(header + egress.BLOCKING)
                 assert sock.recv(1)
 
     edge.a.namespace.call(ask_as_new_senders)

@@ -20,14 +20,14 @@ def test_rows_and_claims_arrive_as_they_are_written(hosts):
     a.table.put_service(row())
     a.table.put_program(1, {})
     a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
-    b.hear(a.mirror.changed([codec.service_key(row()), VIP]))
+    b.hear(a.mirror.publish_changes([codec.service_key(row()), VIP]))
     assert b.table.lookup(VIP, 80)[0] == [row(host="a", listener="", cookie=0)]
     assert b.table.vip_of("web") == VIP
     assert b.mirror.programs["a"] == 1
-    assert a.mirror.changed([codec.service_key(row()), VIP]) == []  # nothing new
+    assert a.mirror.publish_changes([codec.service_key(row()), VIP]) == []  # nothing new
     a.table.delete_services([row()])
     a.table.set_claims(VIP, [])
-    b.hear(a.mirror.changed([codec.service_key(row()), VIP]))
+    b.hear(a.mirror.publish_changes([codec.service_key(row()), VIP]))
     assert b.table.lookup(VIP, 80) == ([], False)
     assert b.table.vip_of("web") is None
     assert b.refused == 0
@@ -40,7 +40,7 @@ def test_keys_come_to_other_hosts_by_news_and_by_states(hosts):
     assert b.rings == [ring]
     later = ring.add(bytes(range(32)))
     a.mirror.set_ring(later)
-    assert a.mirror.compare() == []
+    assert a.mirror.publish_all() == []
     a.sync(b)
     assert b.rings == [ring, later]
     b.mirror.gone("a")
@@ -53,12 +53,12 @@ def test_what_no_poke_told_is_found_by_comparing(hosts):
     a, b = hosts
     for n in range(3):
         a.table.put_service(row(n))
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     assert b.remote() == [("a", 0), ("a", 1), ("a", 2)]
     a.table.delete_services([row(1)])
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     assert b.remote() == [("a", 0), ("a", 2)]
-    assert a.mirror.compare() == []
+    assert a.mirror.publish_all() == []
 
 
 def test_what_others_cannot_use_stays_here(hosts):
@@ -66,8 +66,8 @@ def test_what_others_cannot_use_stays_here(hosts):
     a.table.put_service(row(1, alone=True))
     a.table.put_service(row(2, epoch=b"", real=("127.0.0.1", 5)))
     a.table.set_claims(CLIENT, [Claim(None, CLIENT, 1000)])
-    b.hear(a.mirror.compare())
-    b.hear(a.mirror.changed([codec.service_key(row(1)), CLIENT]))
+    b.hear(a.mirror.publish_all())
+    b.hear(a.mirror.publish_changes([codec.service_key(row(1)), CLIENT]))
     assert b.remote() == []
     assert b.table.names_of(CLIENT) is None
 
@@ -75,9 +75,9 @@ def test_what_others_cannot_use_stays_here(hosts):
 def test_a_poke_about_another_host_s_row_says_nothing(hosts):
     a, b = hosts
     b.table.put_service(row(7))
-    a.hear(b.mirror.compare())
+    a.hear(b.mirror.publish_all())
     (theirs,) = a.table.all_services()
-    assert a.mirror.changed([codec.service_key(theirs), b"junk", b""]) == []
+    assert a.mirror.publish_changes([codec.service_key(theirs), b"junk", b""]) == []
 
 
 def test_many_rows_are_written_in_batches(hosts, monkeypatch):
@@ -85,7 +85,7 @@ def test_many_rows_are_written_in_batches(hosts, monkeypatch):
     monkeypatch.setattr(module, "BATCH_SIZE", 10)
     for n in range(35):
         a.table.put_service(row(n))
-    a.mirror.compare()
+    a.mirror.publish_all()
     b.mirror.merge(a.mirror.replica.states())
     turns = 1
     while b.mirror.write():
@@ -98,7 +98,7 @@ def test_the_rows_of_a_host_that_is_gone_go(hosts):
     a, b = hosts
     a.table.put_service(row())
     a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     b.mirror.gone("a")
     b.write()
     assert b.table.lookup(VIP, 80) == ([], False)
@@ -111,7 +111,7 @@ def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
     a, b = hosts
     place = PeerEndpoint(("10.0.0.1", 5), b"12345678")
     a.table.set_relay("", place)
-    b.hear(a.mirror.changed([]))
+    b.hear(a.mirror.publish_changes([]))
     assert b.table.relay("a") == place
     b.start(2)  # a new router
     b.mirror.drop_stale_rows()
@@ -121,11 +121,11 @@ def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
     b.sync(a)
     assert b.table.relay("a") == place
     a.table.set_relay("", None)
-    b.hear(a.mirror.changed([]))
+    b.hear(a.mirror.publish_changes([]))
     assert b.table.relay("a") is None
     assert b.mirror.programs["a"] == 0
     a.table.set_relay("", place)
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     b.mirror.gone("a")
     b.write()
     assert b.table.relay("a") is None
@@ -137,13 +137,13 @@ def test_a_new_router_takes_the_rows_over_without_a_blink(hosts):
     for n in range(3):
         a.table.put_service(row(n))
     a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     b.start(2)
     assert b.remote() == [("a", 0), ("a", 1), ("a", 2)]
     a.table.delete_services([row(1)])
     a.table.set_claims(VIP, [])
     a.table.set_claims(pack("10.1.1.1"), [Claim("db", pack("10.1.1.1"), 1000)])
-    a.mirror.compare()
+    a.mirror.publish_all()
     b.mirror.alive("a")
     b.write()
     assert len(b.remote()) == 3  # not known yet
@@ -157,7 +157,7 @@ def test_a_new_router_takes_the_rows_over_without_a_blink(hosts):
 def test_the_rows_of_hosts_unheard_of_go_in_the_end(hosts):
     a, b = hosts
     a.table.put_service(row())
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     b.start(2)
     b.write()
     assert len(b.remote()) == 1
@@ -169,7 +169,7 @@ def test_the_rows_of_hosts_unheard_of_go_in_the_end(hosts):
 def test_a_router_that_forgot_its_epoch_outdoes_what_others_know(hosts):
     a, b = hosts
     a.table.put_service(row(1))
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     a.table.set_epoch(0)  # as after a restart of the whole switch
     a.table.delete_services([row(1)])
     a.table.put_service(row(2))
@@ -195,8 +195,8 @@ def test_a_claim_that_does_not_hold_is_logged_where_it_was_made(hosts, caplog):
     a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
     b.table.set_claims(VIP, [Claim("web", VIP, 1001)])
     with caplog.at_level(logging.WARNING, "appswitch.router"):
-        b.hear(a.mirror.compare())
-        a.hear(b.mirror.compare())
+        b.hear(a.mirror.publish_all())
+        a.hear(b.mirror.publish_all())
     (record,) = caplog.records
     assert "web of user 1001 is held by web of user 1000 on host a" in record.getMessage()
 
@@ -208,7 +208,7 @@ def test_records_come_and_go_with_their_host_and_wake_watchers(hosts):
     for value in ([1], None, [2]):
         assert not select.select([watcher.fd], [], [], 0)[0]
         a.table.records.put("note", "key/x", value)
-        b.hear(a.mirror.changed([poke.RECORDS]))
+        b.hear(a.mirror.publish_changes([poke.RECORDS]))
         assert b.table.records.get("note", "key/x", "a") == value
         assert select.select([watcher.fd], [], [], 0)[0]
         watcher.clear()
@@ -231,8 +231,8 @@ def test_a_restricted_mirror_exchanges_nothing_that_a_connection_needs(hosts):
             host.table.records.put(kind, "", 1)
 
     def exchanged():
-        a.hear(b.mirror.compare())
-        b.hear(a.mirror.compare())
+        a.hear(b.mirror.publish_all())
+        b.hear(a.mirror.publish_all())
         return [
             (bool(one.remote()), bool(one.table.relay(other.name)), len(one.table.records.of_host(other.name)))
             for one, other in ((a, b), (b, a))
@@ -252,7 +252,7 @@ def test_a_row_that_finds_no_room_is_written_later_and_holds_up_no_other(hosts, 
     b.table.records.put("policy", "", 1)
     with monkeypatch.context() as patch:
         patch.setattr(a.table.records, "apply", no_room)
-        a.hear(b.mirror.compare())
+        a.hear(b.mirror.publish_all())
     assert (a.remote(), a.mirror.is_written) == ([("b", 1)], False)
     a.mirror.retry()
     a.write()

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, rule, run_state_machine_as_test
 
 from appswitch.cluster import replica, wire
-from appswitch.cluster.replica import Effects, Malformed, Replica, first_epoch
+from appswitch.cluster.replica import Effects, MalformedUpdate, Replica, first_epoch
 from appswitch.gossip.settings import GossipLimits
 
 HOSTS = ("a", "b", "c")
@@ -199,9 +199,9 @@ def test_a_bomb_is_refused_before_it_goes_off() -> None:
     tracemalloc.start()
     try:
         for bomb in bombs:
-            with pytest.raises(replica.Malformed):
+            with pytest.raises(replica.MalformedUpdate):
                 ours.merge(bomb)
-            with pytest.raises(replica.Malformed):
+            with pytest.raises(replica.MalformedUpdate):
                 ours.on_broadcast(bomb[: 1 << 16])
         _, peak = tracemalloc.get_traced_memory()
     finally:
@@ -221,10 +221,10 @@ def test_what_others_say_of_others_is_bounded(monkeypatch: pytest.MonkeyPatch) -
 
     ours.merge(states("b", 15, 1))
     for rows, size in ((6, 1), (1, 2000)):
-        with pytest.raises(replica.Malformed, match="more than 20 rows, or 2000 bytes"):
+        with pytest.raises(replica.MalformedUpdate, match="more than 20 rows, or 2000 bytes"):
             ours.merge(states("c", rows, size))
     ours.merge(states("c", 5, 1))
-    with pytest.raises(replica.Malformed):
+    with pytest.raises(replica.MalformedUpdate):
         ours.on_broadcast(wire.pack([1, "d", 1, 1, [[b"k", b"v"]]]))
     # What goes makes room, and what is told anew does not count twice.
     ours.on_broadcast(wire.pack([1, "c", 1, 2, [[b"0", None], [b"1", None]]]))
@@ -235,7 +235,7 @@ def test_what_others_say_of_others_is_bounded(monkeypatch: pytest.MonkeyPatch) -
     assert ours._waiting == 5
     assert sum(len(state.waiting) for state in ours._states.values()) == 5
     assert ours.on_broadcast(wire.pack([2, "f", 1, 1])).broadcasts
-    with pytest.raises(replica.Malformed, match="more than 2048 bytes"):
+    with pytest.raises(replica.MalformedUpdate, match="more than 2048 bytes"):
         ours.on_broadcast(wire.pack([1, "e", 1, 60, [[b"k", bytes(2048)]]]))
 
 
@@ -394,7 +394,7 @@ def test_anything_else_is_malformed_and_changes_nothing(junk: object, raw: bytes
         for take in (one.on_broadcast, one.merge):
             try:
                 take(data)
-            except Malformed:
+            except MalformedUpdate:
                 pass
     assert one.rows("a") == {}
 
@@ -414,7 +414,7 @@ def test_a_flood_of_hosts_or_early_changes_is_bounded(monkeypatch: pytest.Monkey
     assert one.rows("b") == author.rows("b")
     for number in range(8):
         one.on_broadcast(wire.pack([2, f"h{number}", 1, 1]))
-    with pytest.raises(Malformed, match="more than 10 hosts"):
+    with pytest.raises(MalformedUpdate, match="more than 10 hosts"):
         one.on_broadcast(wire.pack([2, "one too many", 1, 1]))
 
 
@@ -422,7 +422,7 @@ def test_as_many_hosts_as_the_gossip_has_members() -> None:
     one = Replica("a", 1)
     for number in range(GossipLimits().members - 1):
         one.alive(f"h{number}")
-    with pytest.raises(Malformed, match="more than"):
+    with pytest.raises(MalformedUpdate, match="more than"):
         one.on_broadcast(wire.pack([2, "one too many", 1, 1]))
 
 
@@ -451,7 +451,7 @@ def test_a_part_is_what_is_later_and_no_more_than_fits(monkeypatch: pytest.Monke
 @pytest.mark.parametrize("version", [b"", bytes(15), bytes(17), bytes(8) + b"\1" * 8, b"\xff" * 16])
 def test_versions_that_are_none(version: bytes) -> None:
     ours = Replica("me", 1 << 32)
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedUpdate):
         ours.on_peer_versions({"a": version})
     assert ours.behind() == []
 

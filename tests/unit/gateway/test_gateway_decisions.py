@@ -15,7 +15,7 @@ from appswitch.gateway import limits
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.splice import MAX_PIPES
 from appswitch.header import balancer, proxy2
-from appswitch.header.refused import Malformed, Missing, Refused, Truncated
+from appswitch.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
 from appswitch.model import publication
 from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway, GatewaySettings
@@ -79,13 +79,13 @@ def test_a_balancers_header_is_read_to_its_end_and_waited_for(header):
     "line", ["POST / HTTP/1.1", "PROXY TCP4 ::1 ::1 1 2", "PROXY TCP4 1.2.3.4 x 65536 2", "PROXY UNKNOWN" + " " * 99]
 )
 def test_other_lines_are_refused(line):
-    with pytest.raises((Malformed, Missing)):
+    with pytest.raises((MalformedHeader, Missing)):
         balancer.read(line.encode() + b"\r\n")
 
 
 @pytest.mark.parametrize("family", [0x13, 0x41, 0xFF])
 def test_an_undefined_family_is_refused(family):
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedHeader):
         balancer.read(proxy2.FIXED.pack(proxy2.SIGNATURE, 0x21, family, 12) + bytes(12))
 
 
@@ -102,7 +102,7 @@ def test_the_limits_of_both_directions_fit_into_the_descriptors(descriptors, con
 @given(st.sampled_from(list(HEADERS)), st.integers(0, 50), st.binary(max_size=3))
 def test_a_damaged_header_is_read_or_refused(header, at, damage):
     data = header[:at] + damage + header[at + 1 :]
-    with suppress(Refused):
+    with suppress(HeaderRefused):
         assert balancer.read(data).size <= len(data)
 
 

@@ -4,7 +4,7 @@ import pytest
 
 from appswitch.header import connection, datagram, proxy2
 from appswitch.header.keys import MAC_SIZE
-from appswitch.header.refused import Malformed
+from appswitch.header.refused import MalformedHeader
 from appswitch.header.window import Windows
 from unit.header.datagrams import GOOD, LIFE, RING
 from unit.header.identities import CLIENT, row
@@ -15,20 +15,20 @@ def test_a_members_datagram_of_an_unknown_version_or_kind_is_refused() -> None:
         patch.setattr(datagram, "VERSION", datagram.WITH_PARTY + 1)
         later = datagram.encode(GOOD, RING)
     for data in (later, datagram.encode(GOOD._replace(kind=200), RING)):
-        with pytest.raises(Malformed, match="of this version"):
+        with pytest.raises(MalformedHeader, match="of this version"):
             datagram.verify(data, RING, LIFE, Windows())
 
 
 def test_a_members_datagram_that_ends_within_its_tags_is_refused() -> None:
     data = datagram.encode(GOOD._replace(payload=b""), RING)
     head, body = data[:7], data[7 + MAC_SIZE : -1]
-    with pytest.raises(Malformed, match="beyond the datagram"):
+    with pytest.raises(MalformedHeader, match="beyond the datagram"):
         datagram.verify(head + RING.first.mac(head + body) + body, RING, LIFE, Windows())
 
 
 @pytest.mark.parametrize("text", [b"group", b"group=", b"=1", b"a=1,"])
 def test_half_a_tag_is_refused(text: bytes) -> None:
-    with pytest.raises(Malformed, match="key=value"):
+    with pytest.raises(MalformedHeader, match="key=value"):
         connection.parse_tags(text)
 
 
@@ -36,5 +36,5 @@ def test_a_short_proof_is_not_compared() -> None:
     *ends, fields = proxy2.decode(connection.Sender(bytes).write(RING, row(), CLIENT, 1, row().vip, 80, ()))
     *others, (kind, proof) = fields
     data = proxy2.encode(*ends, b"".join(proxy2.field(*field) for field in [*others, (kind, proof[:1])]))
-    with pytest.raises(Malformed, match="end with its proof"):
+    with pytest.raises(MalformedHeader, match="end with its proof"):
         connection.verify(data, RING, row(), Windows())

@@ -5,9 +5,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.header import datagram
-from appswitch.header.datagram import Datagram, Sender, encode, verify
+from appswitch.header.datagram import Datagram, DatagramCounters, encode, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.refused import Malformed, Refused, Replayed, Stale, Unauthenticated
+from appswitch.header.refused import HeaderRefused, MalformedHeader, Replayed, Stale, Unauthenticated
 from appswitch.header.window import Windows
 from unit.header.datagrams import GOOD, LIFE, RING
 
@@ -38,20 +38,20 @@ def test_one_bit_changed_and_it_is_nobodys(data: st.DataObject) -> None:
     made = bytearray(encode(GOOD, RING))
     bit = data.draw(st.integers(0, 8 * len(made) - 1))
     made[bit // 8] ^= 1 << bit % 8
-    with pytest.raises((Unauthenticated, Malformed)):
+    with pytest.raises((Unauthenticated, MalformedHeader)):
         verify(bytes(made), RING, LIFE, Windows())
 
 
 @given(st.integers(0, 400))
 def test_cut_anywhere_it_is_nobodys(length: int) -> None:
     made = encode(GOOD, RING)
-    with pytest.raises((Unauthenticated, Malformed)):
+    with pytest.raises((Unauthenticated, MalformedHeader)):
         verify(made[: min(length, len(made) - 1)], RING, LIFE, Windows())
 
 
 @given(st.binary(max_size=300))
 def test_whatever_comes_it_is_refused_by_name(data: bytes) -> None:
-    with pytest.raises(Refused):
+    with pytest.raises(HeaderRefused):
         verify(data, RING, LIFE, Windows())
 
 
@@ -70,5 +70,5 @@ def test_only_once_and_only_in_this_life() -> None:
 
 
 def test_each_life_has_its_own_numbers() -> None:
-    sender = Sender(lambda count: b"r" * count)
+    sender = DatagramCounters(lambda count: b"r" * count)
     assert [sender.next(b"one"), sender.next(b"one"), sender.next(b"two"), sender.next(b"one")] == [1, 2, 1, 3]

@@ -12,7 +12,15 @@ from hypothesis import strategies as st
 from appswitch.header import connection, proxy2
 from appswitch.header.connection import Header, Sender, encode, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.refused import Malformed, Misdirected, Refused, Replayed, Stale, Truncated, Unauthenticated
+from appswitch.header.refused import (
+    HeaderRefused,
+    MalformedHeader,
+    Misdirected,
+    Replayed,
+    Stale,
+    Truncated,
+    Unauthenticated,
+)
 from appswitch.header.window import SIZE, Windows
 from appswitch.model.address import MAPPED, pack
 from appswitch.model.identity import MAX_TAGS_SIZE, Refusal, check_tags
@@ -64,7 +72,7 @@ def test_every_single_changed_bit_is_refused():
         changed = bytearray(data)
         changed[bit // 8] ^= 1 << bit % 8
         # as a stream has it: more bytes follow
-        with pytest.raises((Malformed, Unauthenticated, Truncated)):
+        with pytest.raises((MalformedHeader, Unauthenticated, Truncated)):
             verify(bytes(changed) + bytes(200), RING, service, Windows())
 
 
@@ -75,7 +83,7 @@ def test_changes_are_refused(header, data):
     for _ in range(data.draw(st.integers(1, 4))):
         bad[data.draw(st.integers(0, len(bad) - 1))] = data.draw(st.integers(0, 255))
     if bad != good:
-        with pytest.raises(Refused):
+        with pytest.raises(HeaderRefused):
             verify(bytes(bad), RING, row_for(header), Windows())
 
 
@@ -96,7 +104,7 @@ FIELDS = st.lists(
 
 @given(st.binary(max_size=200) | FIELDS.map(lambda fields: proxy2.encode(CLIENT, 1, pack("100.64.1.1"), 80, fields)))
 def test_garbage_is_refused_and_nothing_else(data):
-    with pytest.raises(Refused):
+    with pytest.raises(HeaderRefused):
         verify(data, RING, row(), Windows())
 
 
@@ -133,7 +141,7 @@ def test_fields_of_others_are_ignored():
     ],
 )
 def test_what_is_composed_otherwise_is_malformed(data):
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedHeader):
         verify(data, RING, row(), Windows())
 
 
@@ -208,7 +216,7 @@ def test_what_is_refused_for_another_reason_is_not_entered():
     service, windows, sender = row(), Windows(), Sender(os.urandom)
     data = sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS)
     for bad in (data[:-1] + bytes([data[-1] ^ 1]), data[:-1]):
-        with pytest.raises(Refused):
+        with pytest.raises(HeaderRefused):
             verify(bad, RING, service, windows)
     with pytest.raises(Stale):
         verify(data, RING, row(epoch=b"E" * 8), windows)
@@ -223,7 +231,7 @@ def test_headers_that_overtake_each_other_are_all_accepted():
 
 
 def test_a_sender_that_forgets_takes_another_name(monkeypatch):
-    monkeypatch.setattr(connection, "_INSTANCES_KEPT", 3)
+    monkeypatch.setattr(connection, "_MAX_EPOCHS", 3)
     sender, services = Sender(os.urandom), [row(epoch=bytes([n]) * 8) for n in range(10)]
     windows = [Windows() for _ in services]
     for _ in range(5):

@@ -6,10 +6,10 @@ from hypothesis import strategies as st
 
 from appswitch.header import datagram
 from appswitch.header.connection import tags_text
-from appswitch.header.datagram import FIRST, LARGEST, REST, SIZE, Datagram, encode, verify
+from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, REST, Datagram, encode, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import MOST, WAIT, Parts, cut, goes_whole
-from appswitch.header.refused import Malformed
+from appswitch.header.parts import MAX_WAITING, TIMEOUT, Reassembler, fits_one_packet, split
+from appswitch.header.refused import MalformedHeader
 from appswitch.header.window import Windows
 from appswitch.linux.timers import Timers
 from appswitch.model.identity import MAX_TAGS_SIZE
@@ -27,7 +27,7 @@ def made(counter: int, payload: bytes, sender: bytes = b"a sender", **changes: o
     return good._replace(**changes)  # type: ignore[arg-type]
 
 
-class Joining(Parts):
+class Joining(Reassembler):
     """Counts what is lost."""
 
     def __init__(self) -> None:
@@ -44,14 +44,14 @@ def test_whole_again_in_any_order_but_not_without_one_of_them(data: st.DataObjec
     payloads = data.draw(st.lists(st.binary(max_size=50), max_size=20))
     kinds = st.sampled_from((datagram.DATA, datagram.ANSWER))
     whole = [made(2 * n + 1, payload, kind=data.draw(kinds)) for n, payload in enumerate(payloads)]
-    pieces = [part for each in whole for part in cut(each, each.counter + 1)]
+    pieces = [part for each in whole for part in split(each, each.counter + 1)]
     gone = data.draw(st.sets(st.integers(0, max(0, len(pieces) - 1)))) if pieces else set()
     left = data.draw(st.permutations([part for n, part in enumerate(pieces) if n not in gone]))
     joining = Joining()
     came = [found for part in left if (found := joining.join(part)) is not None]
     both = [each for n, each in enumerate(whole) if not {2 * n, 2 * n + 1} & gone]
     assert sorted(came) == sorted(both)
-    joining.clock.advance(WAIT)
+    joining.clock.advance(TIMEOUT)
     assert joining.lost == len(left) - 2 * len(both)
     assert joining.clock.timers.next_timeout() is None
 
@@ -70,45 +70,45 @@ def test_whatever_comes_little_is_kept_and_all_is_accounted_for(
         if found is not None:
             joined += 1
             assert (found.kind, found.payload) == (datagram.DATA, b"xx")
-    joining.clock.advance(WAIT)
+    joining.clock.advance(TIMEOUT)
     assert joining.clock.timers.next_timeout() is None
     assert 2 * joined + joining.lost <= len(pieces)
 
 
 def test_no_more_than_so_many_wait_and_none_for_long() -> None:
     joining = Joining()
-    for n in range(MOST + 5):
-        assert joining.join(cut(made(2 * n + 1, b"abcd"), 2 * n + 2)[0]) is None
+    for n in range(MAX_WAITING + 5):
+        assert joining.join(split(made(2 * n + 1, b"abcd"), 2 * n + 2)[0]) is None
     assert joining.lost == 5
-    assert joining.join(cut(made(1, b"abcd"), 2)[1]) is None
-    latest = 2 * (MOST + 4) + 1
-    assert joining.join(cut(made(latest, b"abcd"), latest + 1)[1]) == made(latest, b"abcd")
-    joining.clock.advance(WAIT)
-    assert joining.join(cut(made(latest - 2, b"abcd"), latest - 1)[1]) is None
+    assert joining.join(split(made(1, b"abcd"), 2)[1]) is None
+    latest = 2 * (MAX_WAITING + 4) + 1
+    assert joining.join(split(made(latest, b"abcd"), latest + 1)[1]) == made(latest, b"abcd")
+    joining.clock.advance(TIMEOUT)
+    assert joining.join(split(made(latest - 2, b"abcd"), latest - 1)[1]) is None
 
 
 @pytest.mark.parametrize("tags", [(), LONGEST_TAGS])
 def test_what_has_room_goes_whole_and_of_others_each_part_has(tags: tuple[tuple[str, str], ...]) -> None:
-    most = LARGEST - SIZE - len(tags_text(tags))
+    most = MAX_SIZE - HEADER_SIZE - len(tags_text(tags))
     largest = made(1, bytes(most), tags=tags)
-    assert goes_whole(largest)
-    assert len(encode(largest, RING)) == LARGEST
+    assert fits_one_packet(largest)
+    assert len(encode(largest, RING)) == MAX_SIZE
     longest = made(1, bytes(65527), tags=tags)
-    assert not goes_whole(made(1, bytes(most + 1), tags=tags))
-    assert not goes_whole(longest)
+    assert not fits_one_packet(made(1, bytes(most + 1), tags=tags))
+    assert not fits_one_packet(longest)
     windows, joining = Windows(), Joining()
-    first, rest = (encode(part, RING) for part in cut(longest, 2))
-    assert max(len(first), len(rest)) < LARGEST
+    first, rest = (encode(part, RING) for part in split(longest, 2))
+    assert max(len(first), len(rest)) < MAX_SIZE
     assert joining.join(verify(rest, RING, LIFE, windows)) is None
     assert joining.join(verify(first, RING, LIFE, windows)) == longest
 
 
 @pytest.mark.parametrize("kind", [datagram.ASK | FIRST, datagram.TELL | REST, datagram.DATA | FIRST | REST, 6])
 def test_nothing_else_has_parts(kind: int) -> None:
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedHeader):
         verify(encode(made(1, b"", kind=kind), RING), RING, LIFE, Windows())
 
 
 def test_who_knows_of_no_parts_refuses_them() -> None:
     """Version 1 as it was took kinds up to TELL, and called all others malformed."""
-    assert all(part.kind > datagram.TELL for part in cut(made(1, b"abcd"), 2))
+    assert all(part.kind > datagram.TELL for part in split(made(1, b"abcd"), 2))

@@ -5,7 +5,7 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 
 from appswitch.header import proxy2
-from appswitch.header.refused import Malformed, Missing, Refused, Truncated
+from appswitch.header.refused import HeaderRefused, MalformedHeader, Missing, Truncated
 from appswitch.model.address import MAPPED, is_v4, pack
 
 PORT = st.integers(0, 65535)
@@ -44,7 +44,7 @@ def test_every_beginning_asks_for_more(pair, ports, fields, data):
 def test_garbage_is_refused_and_nothing_else(data):
     try:
         proxy2.decode(data)
-    except Refused:
+    except HeaderRefused:
         pass
 
 
@@ -70,7 +70,7 @@ def test_bytes_of_the_specification():
 def test_other_kinds_of_header_are_malformed(at, byte):
     data = bytearray(proxy2.encode(pack("1.2.3.4"), 1, pack("1.2.3.5"), 2, b""))
     data[at] = byte
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedHeader):
         proxy2.decode(bytes(data))
 
 
@@ -78,22 +78,22 @@ def test_other_kinds_of_header_are_malformed(at, byte):
 @pytest.mark.parametrize("tail", [b"", bytes(11), bytes(14)])
 def test_a_length_that_does_not_fit_its_content_is_malformed(family, tail):
     data = proxy2.FIXED.pack(proxy2.SIGNATURE, 0x21, family, len(tail)) + tail
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedHeader):
         proxy2.decode(data + bytes(100))
 
 
 def test_a_field_ends_within_the_header():
     data = proxy2.encode(pack("1.2.3.4"), 1, pack("1.2.3.5"), 2, b"\x04\0\x05abcd")
-    with pytest.raises(Malformed):
+    with pytest.raises(MalformedHeader):
         proxy2.decode(data + b"e")
 
 
 def test_no_header_makes_the_reader_hold_much():
-    most = proxy2.LARGEST - 16
+    most = proxy2.MAX_SIZE - 16
     with pytest.raises(Truncated):
         proxy2.size(proxy2.SIGNATURE + b"\x21\x11\0")
-    assert proxy2.size(proxy2.SIGNATURE + b"\x21\x11" + most.to_bytes(2, "big")) == proxy2.LARGEST
-    with pytest.raises(Malformed):
+    assert proxy2.size(proxy2.SIGNATURE + b"\x21\x11" + most.to_bytes(2, "big")) == proxy2.MAX_SIZE
+    with pytest.raises(MalformedHeader):
         proxy2.size(proxy2.SIGNATURE + b"\x21\x11" + (most + 1).to_bytes(2, "big"))
     with pytest.raises(ValueError, match="more than 2048"):
         proxy2.encode(pack("1.2.3.4"), 1, pack("1.2.3.5"), 2, proxy2.field(0xE0, bytes(2020)))

@@ -37,7 +37,7 @@ def test_the_width_to_the_bit():
 
 def test_what_was_seen_is_known_to_whoever_has_the_memory_next():
     """Also when its process was killed in the middle of a change: then a fresh counter may be refused."""
-    memory = memoryview(bytearray(window.MEMORY))
+    memory = memoryview(bytearray(window.MEMORY_SIZE))
     before = Windows(memory)
     for counter in (1, 5, SIZE + 3):
         assert before.add(b"sender-1", counter)
@@ -52,7 +52,7 @@ def test_what_was_seen_is_known_to_whoever_has_the_memory_next():
 
 
 def test_senders_are_told_apart_and_none_is_forgotten(monkeypatch):
-    monkeypatch.setattr(window, "SENDERS", 3)
+    monkeypatch.setattr(window, "MAX_SENDERS", 3)
     windows = Windows()
     for sender in (b"a", b"b", b"c"):
         assert not windows.full

@@ -33,12 +33,12 @@ class Simulated(GatewayDialer):
         self.took = round(self.now - self.zero, 6)  # the start is the real clock's, so rounding errors vary
 
     def _open(self):
-        return self.replied(egress.Reply(egress.HEARD, "", 2))
+        return self.replied(egress.GatewayReply(egress.ACKNOWLEDGED, "", 2))
 
     def _is_ready(self):
         since, code = self.gateways[self.row.instance]
         last_syn = self.started_at + int(self.now - self.started_at)
-        return last_syn - self.zero >= since and self.replied(egress.Reply(code, "", 2))
+        return last_syn - self.zero >= since and self.replied(egress.GatewayReply(code, "", 2))
 
     def _abort(self, error):
         pass

@@ -12,7 +12,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.header import connection, datagram
 from appswitch.header.party import parse_party
-from appswitch.header.refused import Malformed, Misdirected
+from appswitch.header.refused import MalformedHeader, Misdirected
 from appswitch.header.window import Windows
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party, outsider
@@ -140,7 +140,7 @@ def test_attributes_of_the_wrong_form_are_refused():
     good = [False, bytes(16), 0, "", "", ""]
     assert parse_party(msgpack.packb([*good, "of a later version"]), ()).uid == 0
     for wrong in (7, good[:5], *([*good[:at], b"x", *good[at + 1 :]] for at in range(6))):
-        with pytest.raises(Malformed):
+        with pytest.raises(MalformedHeader):
             parse_party(msgpack.packb(wrong), ())
 
 

@@ -14,12 +14,12 @@ from appswitch.model import tunnel
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.identity import HostCredentials, new_keys
 from appswitch.trust import certificates, issued_tokens, ledger
-from appswitch.trust.certificates import Authority, Request
-from appswitch.trust.ledger import ENFORCED, Endpoint, Ledger
+from appswitch.trust.certificates import Authority, CertificateRequest
+from appswitch.trust.ledger import ENFORCED, HostEndpoint, Ledger
 from appswitch.trust.row_signatures import RowSignatures
 from appswitch.trust.signing import Signer, Untrusted
 
-PLACE = Endpoint("10.0.0.1", 7942, b"session", False)
+PLACE = HostEndpoint("10.0.0.1", 7942, b"session", False)
 
 
 class Cluster:
@@ -30,7 +30,7 @@ class Cluster:
 
     def certify(self, book, name, token=""):
         signer = Signer.generate()
-        book.add(book.certificate(self.admin, Request(name, signer.public, os.urandom(32)), token))
+        book.add(book.certificate(self.admin, CertificateRequest(name, signer.public, os.urandom(32)), token))
         return signer
 
     def copy(self):
@@ -51,24 +51,27 @@ def test_only_its_author_can_make_a_statement():
     cluster, other = Cluster("a", "b"), Cluster("c")
     a, b = cluster.hosts.values()
     book, stranger = cluster.ledger, Signer.generate()
-    for_b = book.moved(b, PLACE)
+    for_b = book.endpoint_statement(b, PLACE)
     forged = [
         *other.ledger.statements.values(),
-        book.certificate(a, Request("c", stranger.public, os.urandom(32)), ""),
-        ledger.presented(book.authority.der),
+        book.certificate(a, CertificateRequest("c", stranger.public, os.urandom(32)), ""),
+        ledger.certificate_statement(book.authority.der),
         ledger.removal(a, b.public),
         ledger.removal(stranger, stranger.public),
-        ledger.advance(a, ENFORCED),
+        ledger.stage_statement(a, ENFORCED),
         for_b[:-64] + a.sign(b"appswitch statement 1\0", for_b[:-64]),
-        book.moved(stranger, PLACE),
-        book.moved(a, PLACE._replace(address="10.0.0.1\nAllowedIPs=0.0.0.0/0")),
-        book.moved(a, PLACE._replace(address="fe80::1%\nAllowedIPs=0.0.0.0")),
-        book.moved(a, PLACE._replace(address=book.members["b"].address)),
-        book.moved(a, PLACE._replace(session=bytes(4000))),
+        book.endpoint_statement(stranger, PLACE),
+        book.endpoint_statement(a, PLACE._replace(address="10.0.0.1\nAllowedIPs=0.0.0.0/0")),
+        book.endpoint_statement(a, PLACE._replace(address="fe80::1%\nAllowedIPs=0.0.0.0")),
+        book.endpoint_statement(a, PLACE._replace(address=book.members["b"].address)),
+        book.endpoint_statement(a, PLACE._replace(session=bytes(4000))),
     ]
     for number, statement in enumerate(forged):
         assert book.merge([statement]) == (False, 1), number
-    assert book.merge([for_b, ledger.removal(a, a.public), ledger.advance(cluster.admin, ENFORCED)]) == (True, 0)
+    assert book.merge([for_b, ledger.removal(a, a.public), ledger.stage_statement(cluster.admin, ENFORCED)]) == (
+        True,
+        0,
+    )
     assert (list(book.members), book.stage, book.endpoint(b.public)) == (["b"], ENFORCED, PLACE)
 
 
@@ -81,7 +84,7 @@ def test_ledgers_converge_in_any_order(seed):
         for name in random.sample("bcdefg", 4):
             signer = cluster.certify(book, name)
             for port in range(1, random.randrange(4)):
-                book.add(statement := book.moved(signer, PLACE._replace(gossip_port=port)))
+                book.add(statement := book.endpoint_statement(signer, PLACE._replace(gossip_port=port)))
                 everything.append(statement)
             everything += [ledger.removal(by, signer.public) for by in (signer, cluster.admin) if random.random() < 0.3]
         everything += book.statements.values()
@@ -99,23 +102,23 @@ def test_ledgers_converge_in_any_order(seed):
 def test_a_name_an_address_and_a_tunnel_key_belong_to_one_host():
     cluster = Cluster("a")
     book, a = cluster.ledger, cluster.ledger.members["a"]
-    for request in (Request("A", bytes(32), bytes(32)), Request("b", bytes(32), a.tunnel_key)):
+    for request in (CertificateRequest("A", bytes(32), bytes(32)), CertificateRequest("b", bytes(32), a.tunnel_key)):
         with pytest.raises(Untrusted, match="belongs to another host"):
             book.certificate(cluster.admin, request, "")
     for name, address, key in (("A", "247.0.0.1", b"1"), ("b", a.address, b"2"), ("c", "247.0.0.2", a.tunnel_key)):
-        request = Request(name, Signer.generate().public, key.ljust(32))
-        book.add(ledger.presented(book.authority.issue(cluster.admin, request, address, "", 9)))
+        request = CertificateRequest(name, Signer.generate().public, key.ljust(32))
+        book.add(ledger.certificate_statement(book.authority.issue(cluster.admin, request, address, "", 9)))
     assert book.members == {"a": a}
     assert tunnel.free_address(a.key, {a.address}) != a.address
 
 
 def test_tokens():
     secret = os.urandom(16)
-    token = issued_tokens.Issued(issued_tokens.digest_of(secret), expires=100.0, max_uses=2, hosts="web-*")
+    token = issued_tokens.IssuedToken(issued_tokens.digest_of(secret), expires=100.0, max_uses=2, hosts="web-*")
 
     def admits(token, secret=secret, name="Web-1", now=99.0, burned=(), again=False):
         try:
-            return issued_tokens.admitting([token], secret, name, now, burned, again=again) == token
+            return issued_tokens.admitting_token([token], secret, name, now, burned, is_retry=again) == token
         except Untrusted as error:
             return str(error)
 
@@ -127,7 +130,7 @@ def test_tokens():
     assert "was removed" in admits(token, burned=[token.id], again=True)
     assert "only hosts named web-*" in admits(token, name="db")
     with pytest.raises(Untrusted, match="256 valid tokens"):
-        issued_tokens.with_new([token] * issued_tokens.MAX_TOKENS, token, 99.0, ())
+        issued_tokens.with_token([token] * issued_tokens.MAX_TOKENS, token, 99.0, ())
     text = token_text.encode(whole := token_text.Token("label", secret, (("fd00::1", 7942),), bytes(range(32))))
     assert token_text.decode(f" {text.upper()}\r\n") == whole
     with pytest.raises(token_text.TokenError):
@@ -155,7 +158,7 @@ def test_what_an_admin_refuses_to_certify(tmp_path):
     refused("certified as b before", certificates.make_request(signer, "c", bytes(32)), key=proof)
     admin.ledger.add(ledger.removal(admin.admin, signer.public))
     refused("certified as b before", key=proof)
-    admin.ledger.add(ledger.advance(admin.admin, ENFORCED))
+    admin.ledger.add(ledger.stage_statement(admin.admin, ENFORCED))
     refused("only by a token", certificates.make_request(Signer.generate(), "c", b"c" * 32), key=proof)
     with pytest.raises(Untrusted, match="another cluster"):
         admin.ledger.authority.signer_from(admin.ledger.authority.export(signer))
@@ -179,23 +182,27 @@ def test_a_host_cannot_speak_for_another():
     kind, host, epoch, seq, changes = msgpack.unpackb(first)
     unsigned = msgpack.packb([kind, host, epoch, seq, [item for item in changes if item[0] != SIGNATURE]])
     for lie in (lies[0], first.replace(b"true", b"evil"), unsigned, msgpack.packb([kind, host, 7, seq, changes])):
-        assert not reader.message(lie).broadcasts
+        assert not reader.on_broadcast(lie).broadcasts
     reader.merge(liar.states())
     assert reader.rows("a") == {}
-    reader.message(first)
-    reader.message(lies[2])  # too early to be checked
-    reader.message(second)
+    reader.on_broadcast(first)
+    reader.on_broadcast(lies[2])  # too early to be checked
+    reader.on_broadcast(second)
     assert reader.rows("a") == {b"1": b"true", b"2": b"true"}
     for change in (first, third, second):
-        relay.message(change)
+        relay.on_broadcast(change)
     reader.merge(relay.states().replace(b"true", b"evil"))
     assert len(reader.rows("a")) == 2
     reader.merge(relay.states())
     assert reader.rows("a") == author.rows("a")
     reader.merge(Replica("unknown", 1).states())
-    author.told({"a": replica(cluster, "a", epoch=1 << 40).packed("a")})  # it outdoes a former life, and signs that
+    author.on_peer_versions(
+        {"a": replica(cluster, "a", epoch=1 << 40).packed_version("a")}
+    )  # it outdoes a former life, and signs that
     reader.merge(author.states())
     assert reader.version("a") == author.version("a") > (1 << 40, 0)
     author.starts, before = 1, author.version("a")
-    author.told({"a": replica(cluster, "a", epoch=1 << 60).packed("a")})  # no next start could outdo that
+    author.on_peer_versions(
+        {"a": replica(cluster, "a", epoch=1 << 60).packed_version("a")}
+    )  # no next start could outdo that
     assert author.version("a") == before

@@ -148,7 +148,7 @@ class Replication:
     def user_message(self, payload: bytes) -> None:
         try:
             self.broadcast(self._mirror.on_broadcast(payload), relay=True)
-        except replica.Malformed as error:
+        except replica.MalformedUpdate as error:
             self._on_malformed(error)
         self._after_receive()
 
@@ -159,7 +159,7 @@ class Replication:
         try:
             self.broadcast(self._mirror.merge(state))
             self.has_merged = True
-        except replica.Malformed as error:
+        except replica.MalformedUpdate as error:
             self._on_malformed(error)
         self._after_receive()
 
@@ -172,7 +172,7 @@ class Replication:
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         try:
             self.broadcast(self._mirror.on_peer_versions(versions))
-        except replica.Malformed as error:
+        except replica.MalformedUpdate as error:
             self._on_malformed(error)
         self._after_receive()
 

@@ -16,7 +16,7 @@ from functools import partial
 from appswitch.header import proxy2
 from appswitch.header.connection import Header, pattern, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.refused import Refused, Truncated
+from appswitch.header.refused import HeaderRefused, Truncated
 from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import pack, show
 from appswitch.model.flow import to_instance
@@ -156,7 +156,7 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
     return size, header
 
 
-def _log_rejection(listener: Listener, address: tuple[str, int], refused: Refused) -> None:
+def _log_rejection(listener: Listener, address: tuple[str, int], refused: HeaderRefused) -> None:
     service = listener.row.name or show(listener.row.vip, listener.row.port)
     log.info("a connection from %s:%s to the real port of %s was closed: %s", *address, service, refused)
 

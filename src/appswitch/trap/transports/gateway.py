@@ -92,7 +92,7 @@ class GatewayConnect(GatewayDialer):
             with suppress(BlockingIOError):
                 return self._read_reply(self._sock)
         elif tcp.is_connected(self._sock):
-            tcp.send_header(self._sock, self._header() + egress.PATIENT)
+            tcp.send_header(self._sock, self._header() + egress.BLOCKING)
             self._header_sent = True
         return False
 
@@ -105,7 +105,7 @@ class GatewayConnect(GatewayDialer):
         )
 
     def _read_reply(self, sock: _socket.socket) -> bool:
-        while data := sock.recv(egress.REPLY_MOST, socket.MSG_PEEK):
+        while data := sock.recv(egress.MAX_REPLY, socket.MSG_PEEK):
             if (reply := egress.read_reply(data)) is None:
                 return False
             sock.recv(reply.size)

@@ -17,7 +17,7 @@ from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.supervisor import Supervisor
 
 node = json.loads(sys.argv.pop(1))
-window.SENDERS = int(sys.argv.pop(1)) or window.SENDERS
+window.MAX_SENDERS = int(sys.argv.pop(1)) or window.MAX_SENDERS
 _start, _open = Child.start, Supervisor.open
 
 

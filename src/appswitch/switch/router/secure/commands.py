@@ -23,7 +23,7 @@ from appswitch.switch.router.secure.member import SecureMember
 from appswitch.table import changes
 from appswitch.text.similar import similar_names
 from appswitch.trust import issued_tokens, ledger
-from appswitch.trust.certificates import Host
+from appswitch.trust.certificates import CertifiedHost
 from appswitch.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.trust.signing import Untrusted
 
@@ -71,11 +71,11 @@ class Commands:
         if not own_address[0]:
             raise SwitchError("this host currently has no address at which others can reach it: check its network")
         secret, now = os.urandom(16), time.time()
-        issued = issued_tokens.Issued(issued_tokens.digest_of(secret), now + ttl, uses, hosts)
-        self._save_tokens(issued_tokens.with_new(self._identity.tokens, issued, now, self._ledger.burned_tokens()))
+        issued = issued_tokens.IssuedToken(issued_tokens.digest_of(secret), now + ttl, uses, hosts)
+        self._save_tokens(issued_tokens.with_token(self._identity.tokens, issued, now, self._ledger.burned_tokens()))
         return token_text.encode(token_text.Token(self._label, secret, (own_address,), self._ledger.authority.pin))
 
-    def _save_tokens(self, tokens: list[issued_tokens.Issued]) -> None:
+    def _save_tokens(self, tokens: list[issued_tokens.IssuedToken]) -> None:
         """Replace the issued tokens and save them. If saving fails, the old ones are restored."""
         previous, self._identity.tokens = self._identity.tokens, tokens
         try:
@@ -148,7 +148,7 @@ class Commands:
         """
         self._identity.require_admin("enforce trust")
 
-        async def ask(host: Host) -> tls.Message:
+        async def ask(host: CertifiedHost) -> tls.Message:
             try:
                 async with asyncio.timeout(mesh.PROBE_TIMEOUT + 3), self._member.transport.connect(host) as link:
                     return await link.ask({"op": "check"})
@@ -174,7 +174,7 @@ class Commands:
         """Advance the conversion to a secure cluster to `stage`."""
         if stage not in (ENCRYPTING, ENFORCED):
             raise malformed("`stage` is unknown")
-        statement = ledger.advance(self._identity.require_admin("enforce trust"), stage)
+        statement = ledger.stage_statement(self._identity.require_admin("enforce trust"), stage)
         self._ledger.add(statement)
         if problem := await self._member.apply():
             raise Untrusted(f"this host {problem}")

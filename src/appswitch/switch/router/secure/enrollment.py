@@ -78,7 +78,9 @@ def admit(identity: HostCredentials, message: tls.Message, ring: Ring, live_name
     match message:
         case {"token": bytes(secret)}:
             burned, is_retry = ledger.burned_tokens(), existing is not None
-            token = issued_tokens.admitting(identity.tokens, secret, request.name, time.time(), burned, again=is_retry)
+            token = issued_tokens.admitting_token(
+                identity.tokens, secret, request.name, time.time(), burned, is_retry=is_retry
+            )
         case {"key": bytes(proof)} if ledger.stage < ENFORCED and request.name in live_names:
             if not any(hmac.compare_digest(proof, proof_of(secret)) for secret in ring.secrets):
                 raise Untrusted("this host does not have the cluster's key")

@@ -19,8 +19,8 @@ from collections.abc import Awaitable, Callable, Iterable, Sequence
 from appswitch.cluster.ring import Ring
 from appswitch.switch.router.secure import tls
 from appswitch.switch.router.secure.identity import HostCredentials
-from appswitch.trust.certificates import Host
-from appswitch.trust.ledger import ENFORCED, presented
+from appswitch.trust.certificates import CertifiedHost
+from appswitch.trust.ledger import ENFORCED, certificate_statement
 from appswitch.trust.signing import Untrusted
 
 log = logging.getLogger("appswitch.router")
@@ -51,7 +51,7 @@ class LedgerSync:
         The names of the other members are added to `reached` as they confirm.
         """
 
-        async def sync_host(host: Host) -> tuple[str, str | None]:
+        async def sync_host(host: CertifiedHost) -> tuple[str, str | None]:
             problem = await self.sync_with(host, new_statements)
             if problem is None and reached is not None:
                 reached.add(host.name)
@@ -60,7 +60,7 @@ class LedgerSync:
         results = await asyncio.gather(*map(sync_host, self._identity.peers))
         return {name: problem for name, problem in results if problem is not None}
 
-    async def sync_with(self, host: Host, new_statements: Sequence[bytes] = ()) -> str | None:
+    async def sync_with(self, host: CertifiedHost, new_statements: Sequence[bytes] = ()) -> str | None:
         """Sync with one member, sending `new_statements` first. Return an error message, or None on success."""
         try:
             async with self._slots, asyncio.timeout(TIMEOUT), self._endpoints.connect(host) as link:
@@ -71,7 +71,7 @@ class LedgerSync:
             return "it does not answer"
         return None
 
-    async def _as_client(self, link: tls.TlsConnection, host: Host, new_statements: Sequence[bytes]) -> None:
+    async def _as_client(self, link: tls.TlsConnection, host: CertifiedHost, new_statements: Sequence[bytes]) -> None:
         ledger = self._ledger
         statements = [*ledger.about(self._identity.host.key), *new_statements]
         reply = await link.ask({"op": "sync", "digest": ledger.digest, "statements": statements})
@@ -87,7 +87,7 @@ class LedgerSync:
         """Run the server side of an exchange, whose first message is `message`."""
         ledger = self._ledger
         host = ledger.authority.host(link.certificate)
-        await self._merge(message, presented(host.der))
+        await self._merge(message, certificate_statement(host.der))
         if not (ledger.is_member(host.key) and self._identity.is_member):  # send only the statements that say why
             same_name = [member for member in ledger.members.values() if member.name.lower() == host.name.lower()]
             about = (ledger.about(member.key) for member in (host, self._identity.host, *same_name))
@@ -116,7 +116,7 @@ class LedgerSync:
         if changed:
             await self._apply()
 
-    def _require_members(self, host: Host) -> None:
+    def _require_members(self, host: CertifiedHost) -> None:
         if not (self._ledger.is_member(host.key) and self._identity.is_member):
             raise Untrusted("one of the two hosts was removed")
 

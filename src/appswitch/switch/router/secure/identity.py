@@ -13,8 +13,8 @@ from appswitch.switch import trust_file
 from appswitch.switch.membership import Membership
 from appswitch.switch.trust_file import TrustState
 from appswitch.trust import signing
-from appswitch.trust.certificates import Authority, Host, Request
-from appswitch.trust.issued_tokens import Issued
+from appswitch.trust.certificates import Authority, CertificateRequest, CertifiedHost
+from appswitch.trust.issued_tokens import IssuedToken
 from appswitch.trust.ledger import Ledger
 from appswitch.trust.signing import Signer, Untrusted
 
@@ -31,7 +31,7 @@ class HostCredentials:
         try:
             self.signer, self.ledger = Signer(stored.secret), Ledger(Authority(stored.authority))
             self.admin = Signer(stored.authority_secret) if stored.authority_secret else None
-            self.tokens = [Issued(*fields) for fields in stored.tokens]
+            self.tokens = [IssuedToken(*fields) for fields in stored.tokens]
             _, refused = self.ledger.merge(stored.statements)
             host = self.ledger.host(self.signer.public)
             if refused or host is None or host.tunnel_key != signing.tunnel_key(stored.tunnel_secret):
@@ -45,14 +45,14 @@ class HostCredentials:
                 f"{trust_file.path_beside(membership_path)}, which has this host's keys, is damaged: restore it from "
                 "a backup, or run `appswitch leave --force` and join again with a new token"
             ) from None
-        self.host: Host = host
+        self.host: CertifiedHost = host
 
     @classmethod
     def create_authority(cls, membership_path: str, stored: TrustState, name: str) -> HostCredentials:
         """Create a new authority, with this host as its first admin. The result is not saved yet."""
         admin = Signer.generate()
         authority = Authority.create(admin, stored.label)
-        request = Request(name, Signer(stored.secret).public, signing.tunnel_key(stored.tunnel_secret))
+        request = CertificateRequest(name, Signer(stored.secret).public, signing.tunnel_key(stored.tunnel_secret))
         stored.authority, stored.authority_secret = authority.der, admin.secret
         stored.statements, stored.tokens = [Ledger(authority).certificate(admin, request, "")], []
         return cls(membership_path, stored)
@@ -62,7 +62,7 @@ class HostCredentials:
         return self.ledger.is_member(self.host.key)
 
     @property
-    def peers(self) -> list[Host]:
+    def peers(self) -> list[CertifiedHost]:
         """The other members, or none if this host was removed."""
         return [host for host in self.ledger.members.values() if host.key != self.host.key] if self.is_member else []
 

@@ -31,8 +31,8 @@ from appswitch.switch.router.secure.mesh import DOWN, UNKNOWN, UP, Mesh
 from appswitch.table import changes
 from appswitch.table.store import Table
 from appswitch.trust import ledger as statements
-from appswitch.trust.certificates import Host
-from appswitch.trust.ledger import ENFORCED, Endpoint
+from appswitch.trust.certificates import CertifiedHost
+from appswitch.trust.ledger import ENFORCED, HostEndpoint
 from appswitch.trust.signing import Untrusted
 
 log = logging.getLogger("appswitch.router")
@@ -81,7 +81,7 @@ class SecureMember:
         self.exchange = LedgerSync(identity, self.transport, self.apply, lambda: router.ring, router.on_ring_received)
         self._lock = asyncio.Lock()
         self._applied_digest = b""
-        self._peers: list[Host] = identity.peers
+        self._peers: list[CertifiedHost] = identity.peers
         self._reset_rounds_left = _MAX_RESET_ROUNDS
         self._run_dir = RunDir(os.path.dirname(table.directory))
         #: The members that have answered since this router started.
@@ -173,11 +173,11 @@ class SecureMember:
     def _sign_endpoint(self, *, always: bool = False) -> bool:
         """Add this host's endpoint to the ledger if it has changed, or `always`. Return whether it was added."""
         identity, address = self.identity, self._router.here.address
-        current = Endpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
+        current = HostEndpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
         if not address or (current == self.ledger.endpoint(identity.host.key) and not always):
             return False
         try:
-            self.ledger.add(self.ledger.moved(identity.signer, current))
+            self.ledger.add(self.ledger.endpoint_statement(identity.signer, current))
         except Untrusted:
             self._set_problem("address", f"{address} cannot carry the tunnel: choose another with --node-interface")
             return False
@@ -258,7 +258,7 @@ class SecureMember:
             # Repeat, because a starting switch adopts its programs and their connections a moment later.
             self._reset_rounds_left = self._reset_rounds_left - 1 if remaining or removed_addresses else 0
 
-    def _endpoint_addresses(self, hosts: Iterable[Host]) -> set[str]:
+    def _endpoint_addresses(self, hosts: Iterable[CertifiedHost]) -> set[str]:
         return {announced.address for host in hosts if (announced := self.ledger.endpoint(host.key))}
 
     def _set_problem(self, cause: str, problem: str | None) -> None:
@@ -271,7 +271,7 @@ class SecureMember:
 
     async def _maintain(self) -> None:
         """Periodically repair the tunnel, retry failed steps, and probe the peers in turn."""
-        to_probe: list[Host] = []
+        to_probe: list[CertifiedHost] = []
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             if not self.mesh.is_intact() or "tunnel" in self.problems:

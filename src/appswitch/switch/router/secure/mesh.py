@@ -15,7 +15,7 @@ from contextlib import suppress
 from appswitch.linux import addresses, wireguard
 from appswitch.linux.wireguard import WireGuardDevice, WireGuardPeer
 from appswitch.switch.router.secure.identity import HostCredentials
-from appswitch.trust.certificates import Host
+from appswitch.trust.certificates import CertifiedHost
 
 UP, DOWN, UNKNOWN = "up", "down", "unknown"
 #: In seconds. It allows for one lost handshake, which WireGuard repeats after 5 s.
@@ -87,7 +87,7 @@ class Mesh:
         self._peers = wanted
         return [] if previous is None else [peer.address for peer in changed if peer.endpoint]
 
-    def _peer(self, host: Host) -> tuple[WireGuardPeer, bytes]:
+    def _peer(self, host: CertifiedHost) -> tuple[WireGuardPeer, bytes]:
         """Return a member's WireGuard configuration and session."""
         announced = self._identity.ledger.endpoint(host.key)
         endpoint = (announced.address, announced.port) if announced else None

@@ -124,7 +124,7 @@ class TlsTransport:
             connection.context = context
 
     @asynccontextmanager
-    async def connect(self, host: certificates.Host) -> AsyncIterator[TlsConnection]:
+    async def connect(self, host: certificates.CertifiedHost) -> AsyncIterator[TlsConnection]:
         """Connect to a member at its announced endpoint. Raises Untrusted if a different host answers."""
         endpoint = self._identity.ledger.endpoint(host.key)
         if endpoint is None:

@@ -76,7 +76,7 @@ class Trust:
         settings, ring = self._settings, None
         if settings.enrollment == FOUNDER:
             self._identity = HostCredentials.create_authority(self._membership_path, self._host_keys(), settings.name)
-            self._identity.ledger.add(ledger.advance(self._identity.require_admin("found"), ledger.ENFORCED))
+            self._identity.ledger.add(ledger.stage_statement(self._identity.require_admin("found"), ledger.ENFORCED))
             self._identity.save()
         elif settings.enrollment:
             token = token_text.decode(settings.enrollment)
