@@ -45,7 +45,7 @@ class QueryProcesses:
         if not self._has_slot(client.uid):
             self._queued.append((client, request, answer))
             return
-        view, fd = replace(self._view(), asker=client.uid), client.sock.fileno()
+        view, fd = replace(self._view(), caller_uid=client.uid), client.sock.fileno()
         keep = [fd, *(entry.diags.queries for entry in view.entries)]
         keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
         work = partial(_answer, fd, view, request, answer)
