@@ -4,7 +4,7 @@ It uses mutual TLS, so it works while the tunnel is down. The author of a statem
 addition, each host periodically compares its ledger with a random member's. An exchange has three rounds:
 
     client: its digest and new statements            server: its statement ids, if the digests still differ
-    client: what the server lacks, ids that it wants server: the wanted statements
+    client: what the server lacks, and wanted ids    server: the wanted statements
     client: the cluster's keys                       server: its keys, after saving and applying everything
 
 The keys are sent last, so that by then both sides know of every removal that either knew of.
