@@ -48,7 +48,7 @@
     CLASS(Peers) X(_pids) \
     CLASS(Receiver) X(_postpone) X(is_connection) X(receive) \
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
-    CLASS(Peer) X(_look_at) X(_lost) X(_plain_until) X(unanswered) \
+    CLASS(Peer) X(_next_check_at) X(_lost) X(_plain_until) X(unanswered) \
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
     CREATED(Handshake) X(began) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
         X(started) X(waiter) \

@@ -347,7 +347,7 @@ def _proven(fields: bytes) -> bytes:
 @_target
 def dns_query(data: bytes) -> None:
     """A question of a program's, and an answer of a resolver's."""
-    with suppress(dns.Malformed):
+    with suppress(dns.MalformedDns):
         dns.parse_query(data)
     if len(data) >= dns.HEADER.size:
         for answer in (data, dns.error(data, 2)):

@@ -1,6 +1,7 @@
-"""DNS for programs. The relay calls it with each query and with the table's names; it writes nothing to the table.
+"""The DNS server for programs. The relay process calls it with each query, and with read access to the service table.
 
-`answers` decides what is answered here. The rest goes to the host's resolvers: `forward` has the sockets, `inquiries`
-decides whom to ask and when, `upstream` makes the messages, `cache` keeps the answers.
-`resolv_conf` reads the host's resolv.conf and makes the one that programs see.
+`answers` answers for the names of programs, with `ports` for SRV queries. Other queries go to the host's resolvers:
+`forward` has the sockets, `inquiries` decides which server to ask and when, `upstream` converts the messages, and
+`cache` keeps the answers. `message` is the wire format. `engine_first` lets a container engine's DNS take precedence,
+and `lookups` finds failed lookups. `resolv_conf` reads the host's resolv.conf, and writes the one that programs see.
 """

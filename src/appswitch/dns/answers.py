@@ -1,11 +1,11 @@
-"""What to say to a program's DNS query: a pure decision over the query's bytes and the service table's names.
+"""Decides how to handle a program's DNS query: answer it from the service table, forward it, or drop it. Pure.
 
-A name of the table is answered here, bare (`web`) and under the domain (`web.appswitch`), and so are the names of its
-services below it (`_80._tcp.web`, `_http._tcp.web`); also everything below the domain, `localhost` (RFC 6761, 6.3) and
-the reverse names of the virtual range, known or not. The rest is for the host's resolvers.
+A name in the table is answered here, both bare (`web`) and under the domain (`web.appswitch`), as are the SRV names
+below it (`_80._tcp.web`, `_http._tcp.web`). So are, whether known or not, all names under the domain, `localhost` (RFC
+6761, 6.3) and the reverse names of the virtual IP range. Everything else goes to the host's resolvers.
 
-Answers are the same whoever asks, but for what a program waits for (`Expecting`) and its aliases (`Linked`). They are
-kept nowhere here.
+All clients get the same answers, except for names that a program waits for (`WithExpectedNames`) and its aliases
+(`WithAliases`). Nothing is cached here.
 """
 
 from __future__ import annotations
@@ -21,37 +21,37 @@ from typing import Any, Protocol
 from appswitch.dns import message as m
 from appswitch.dns import ports
 
-TTL = 5  # seconds; names move, so neither an answer nor a denial may be kept for long
-BADVERS = 16  # RFC 6891, 9: an extended code, its upper bits travel in OPT
+TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long
+BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
 Labels = tuple[bytes, ...]
 Address = ipaddress.IPv4Address | ipaddress.IPv6Address
 Network = ipaddress.IPv4Network | ipaddress.IPv6Network
 
 
-class Directory(Protocol):
-    """The service table's names as the resolver needs them. Names are lower case and without the domain."""
+class NameDirectory(Protocol):
+    """The resolver's view of the service table. Names are in lower case, and without the domain."""
 
     def addresses(self, name: str) -> list[str] | None:
-        """The virtual addresses of `name` as text, IPv4 and IPv6; None when no program has that name."""
+        """Return the virtual IPv4 and IPv6 addresses of `name`, or None if no program has that name."""
 
     def names(self, address: str) -> list[str]:
-        """The names that `address` (canonical text) goes by; empty when unknown."""
+        """Return the names of `address`, which is in canonical text. The list is empty if it is unknown."""
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
-        """Whether programs in general find a service of `name` at that port; `protocol` is an IP protocol number."""
+        """Return whether `name` has a generally reachable service at this port. `protocol` is an IP protocol number."""
 
 
 @dataclass(frozen=True, slots=True)
-class Expecting:
-    """A directory in which some names have addresses before anybody has them."""
+class WithExpectedNames:
+    """A directory in which the `expected` names resolve even before any program has them."""
 
-    known: Directory
+    known: NameDirectory
     expected: Mapping[str, str]
 
     def addresses(self, name: str) -> list[str] | None:
-        found = self.known.addresses(name)
-        return [self.expected[name]] if found is None and name in self.expected else found
+        addresses = self.known.addresses(name)
+        return [self.expected[name]] if addresses is None and name in self.expected else addresses
 
     def names(self, address: str) -> list[str]:
         return self.known.names(address)
@@ -61,10 +61,10 @@ class Expecting:
 
 
 @dataclass(frozen=True, slots=True)
-class Linked:
-    """A directory in which aliases stand for other names, whether those exist or not."""
+class WithAliases:
+    """A directory in which the aliases in `links` stand for other names, whether those exist or not."""
 
-    known: Directory
+    known: NameDirectory
     links: Mapping[str, str]
 
     def addresses(self, name: str) -> list[str] | None:
@@ -86,62 +86,63 @@ class Reply:
 
 @dataclass(frozen=True, slots=True)
 class Forward:
-    """The query is for the host's resolvers."""
+    """Forward the query to the host's resolvers."""
 
 
 @dataclass(frozen=True, slots=True)
-class Drop:
-    """Say nothing: an answer would be wrong or could be abused."""
+class Ignore:
+    """Send no response, because one would be wrong or could be abused."""
 
     reason: str
 
 
-Decision = Reply | Forward | Drop
+Decision = Reply | Forward | Ignore
 
 
 def decide(
     query: bytes,
-    directory: Directory,
+    directory: NameDirectory,
     *,
     domain: str = "appswitch",
     over_tcp: bool,
     virtual_range: str = "100.64.0.0/10",
 ) -> Decision:
-    """What to do with `query`, a DNS message without length prefix, whatever its bytes are.
+    """Decide how to handle `query`, an untrusted DNS message without a length prefix.
 
-    Raises only what `directory` raises, and ValueError when an address that it gives is none.
+    Raises only what `directory` raises, and ValueError if that returns an invalid address.
     """
     if len(query) < m.HEADER.size:
-        return Drop("shorter than a DNS header")
+        return Ignore("shorter than a DNS header")
     _, flags, *_ = m.HEADER.unpack_from(query)
     if flags & m.QR:
-        return Drop("a response, not a query")
+        return Ignore("a response, not a query")
     if m.opcode(flags) != 0:
         return Reply(m.error(query, m.NOTIMP))
     try:
-        asked = m.parse_query(query)
-    except m.Malformed:
+        parsed = m.parse_query(query)
+    except m.MalformedDns:
         return Reply(m.error(query, m.FORMERR))
-    if asked.edns is not None and asked.edns.version != 0:
-        found: _Found | None = _Found(BADVERS, ())
+    if parsed.edns is not None and parsed.edns.version != 0:
+        answer: _LocalAnswer | None = _LocalAnswer(BADVERS, ())
     else:
-        found = _look_up(asked, directory, domain, _network(virtual_range))
-    if found is None:
+        answer = _look_up(parsed, directory, domain, _network(virtual_range))
+    if answer is None:
         return Forward()
-    return Reply(_build(asked, found, over_tcp))
+    return Reply(_build(parsed, answer, over_tcp))
 
 
 @dataclass(frozen=True, slots=True)
-class _Found:
-    """An answer of ours: code, records as (type, value), and the zone whose SOA goes with an empty answer.
+class _LocalAnswer:
+    """A local answer: the response code, the records as (type, value), and the zone whose SOA goes with an empty
+    answer.
 
-    `beside`: addresses of the name that the records point at.
+    `additional` has the addresses of the records' target.
     """
 
     rcode: int
     records: Sequence[tuple[int, Any]]
     zone: Labels | None = None
-    beside: Sequence[tuple[int, str]] = ()
+    additional: Sequence[tuple[int, str]] = ()
 
 
 @lru_cache(maxsize=8)
@@ -149,58 +150,64 @@ def _network(text: str) -> Network:
     return ipaddress.ip_network(text)
 
 
-def _text(labels: Sequence[bytes]) -> str | None:
-    """Labels as a lower-case dotted name; None when one holds what no name of ours can hold."""
+def _dotted_name(labels: Sequence[bytes]) -> str | None:
+    """Return labels as a lower-case dotted name, or None if one has a character that none of our names can have."""
     joined = b".".join(labels).lower()
     if joined.count(b".") != max(0, len(labels) - 1) or not all(0x21 <= octet <= 0x7E for octet in joined):
         return None
     return joined.decode("ascii")
 
 
-def _look_up(asked: m.Query, directory: Directory, domain: str, virtual: Network) -> _Found | None:
-    """Our answer to a well-formed question, or None when it is not ours to answer."""
-    if asked.qtype in (m.AXFR, m.IXFR):
-        return _Found(m.REFUSED, ())  # nor could we carry another's zone: that is many messages
-    if asked.qclass not in (m.IN, m.ANY) or not asked.labels:
+def _look_up(query: m.Query, directory: NameDirectory, domain: str, virtual: Network) -> _LocalAnswer | None:
+    """Return the local answer to a well-formed query, or None if it must be forwarded."""
+    if query.qtype in (m.AXFR, m.IXFR):
+        return _LocalAnswer(m.REFUSED, ())  # a zone transfer takes many messages, so it cannot be forwarded either
+    if query.qclass not in (m.IN, m.ANY) or not query.labels:
         return None
-    labels = asked.labels
+    labels = query.labels
     if labels[-1].lower() == b"localhost":
-        return _there(asked, _addresses(["127.0.0.1", "::1"]), labels[-1:])
-    reverse = _look_up_reverse(asked, directory, domain, virtual) if labels[-1].lower() == b"arpa" else None
+        return _existing_name(query, _addresses(["127.0.0.1", "::1"]), labels[-1:])
+    reverse = _look_up_reverse(query, directory, domain, virtual) if labels[-1].lower() == b"arpa" else None
     if reverse is not None:
         return reverse
     suffix = tuple(domain.lower().encode("ascii").split(b".")) if domain else ()
     if suffix and tuple(label.lower() for label in labels[-len(suffix) :]) == suffix:
         zone = labels[-len(suffix) :]
         if len(labels) == len(suffix):
-            return _there(asked, (), zone)
-        return _look_up_name(asked, labels[: -len(suffix)], directory, domain, zone) or _Found(m.NXDOMAIN, (), zone)
-    # A bare name stands alone: it is its own zone, so a denial about it says nothing about others.
-    return _look_up_name(asked, labels, directory, domain, None)
+            return _existing_name(query, (), zone)
+        return _look_up_name(query, labels[: -len(suffix)], directory, domain, zone) or _LocalAnswer(
+            m.NXDOMAIN, (), zone
+        )
+    # A bare name is its own zone, so a negative answer about it says nothing about other names.
+    return _look_up_name(query, labels, directory, domain, None)
 
 
 def _look_up_name(
-    asked: m.Query, labels: Labels, directory: Directory, domain: str, zone: Labels | None
-) -> _Found | None:
-    """The answer for a name without our domain; None when nobody has it. `zone`: None for a bare name."""
-    name = _text(labels)
+    query: m.Query, labels: Labels, directory: NameDirectory, domain: str, zone: Labels | None
+) -> _LocalAnswer | None:
+    """Return the answer for a name without our domain, or None if it is unknown. `zone` is None for a bare name."""
+    name = _dotted_name(labels)
     if name is None:
         return None
     known = directory.addresses(name)
     if known is not None:
-        return _there(asked, _addresses(known), zone or labels)
-    protocol = next((at for at in (0, 1) if at < len(labels) - 1 and labels[at].lower() in _PROTOCOLS), None)
+        return _existing_name(query, _addresses(known), zone or labels)
+    protocol = next(
+        (index for index in (0, 1) if index < len(labels) - 1 and labels[index].lower() in _PROTOCOLS), None
+    )
     if protocol is not None:
         owner = labels[protocol + 1 :]
         known = directory.addresses(name.split(".", protocol + 1)[-1])
         if known is not None:
-            return _look_up_service(asked, labels[: protocol + 1], owner, known, directory, domain, zone or owner)
+            return _look_up_service(query, labels[: protocol + 1], owner, known, directory, domain, zone or owner)
     base = name if protocol is None else name.split(".", protocol + 1)[-1]
-    if isinstance(directory, Linked) and base in directory.links:
-        return _Found(m.NXDOMAIN, (), zone or labels)  # another resolver may know something else by that name
-    # Nor has a name that only stands above others', as `prod` does above `db.prod`. It exists (RFC 8020, 2), but musl
-    # ends its search at a name without data, and would not find the host's `prod`. A resolver in between that takes
-    # `db.prod` for missing, too, does so for TTL.
+    if isinstance(directory, WithAliases) and base in directory.links:
+        return _LocalAnswer(
+            m.NXDOMAIN, (), zone or labels
+        )  # not forwarded: upstream may have an unrelated host of that name
+    # A name that is only a parent of others, as `prod` is of `db.prod`, is unknown too. It does exist (RFC 8020, 2),
+    # but musl ends its search at a name without data, and would miss the host's `prod`. An intermediate resolver that
+    # concludes that `db.prod` is missing as well does so only for TTL seconds.
     return None
 
 
@@ -208,57 +215,59 @@ _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
 
 
 def _look_up_service(
-    asked: m.Query,
+    query: m.Query,
     service: Labels,
     owner: Labels,
     addresses: list[str],
-    directory: Directory,
+    directory: NameDirectory,
     domain: str,
     zone: Labels,
-) -> _Found:
-    """`service` below a known name (RFC 2782): `_tcp` alone, or with a port or its name before it."""
+) -> _LocalAnswer:
+    """Answer for `service` below a known name (RFC 2782): `_tcp` alone, or preceded by a port or a service name."""
     if len(service) == 1:
-        return _there(asked, (), zone)
+        return _existing_name(query, (), zone)
     name = b".".join(owner).decode("ascii").lower()
     protocol = _PROTOCOLS[service[1].lower()]
     port = ports.port_of(service[0].decode("ascii").lower())
     if port is None or not directory.serves(name, protocol, port):
-        return _Found(m.NXDOMAIN, (), zone)
-    found = _there(asked, [(m.SRV, (port, *_under([name], domain)))], zone)
-    return replace(found, beside=_addresses(addresses)) if found.records else found
+        return _LocalAnswer(m.NXDOMAIN, (), zone)
+    answer = _existing_name(query, [(m.SRV, (port, *_qualified([name], domain)))], zone)
+    return replace(answer, additional=_addresses(addresses)) if answer.records else answer
 
 
 def _addresses(texts: Sequence[str]) -> list[tuple[int, Any]]:
     return [(m.AAAA if ":" in text else m.A, text) for text in texts]
 
 
-def _there(asked: m.Query, records: Sequence[tuple[int, Any]], zone: Labels) -> _Found:
-    """The answer for a name that exists and has these records."""
-    if len(asked.labels) == len(zone) and (asked.qtype != m.ANY or not records):
-        records = [*records, (m.SOA, None), (m.NS, None)]  # as RFC 6303, 3 has it for zones that are served locally
-    return _Found(m.NOERROR, [r for r in records if asked.qtype in (r[0], m.ANY)], zone)
+def _existing_name(query: m.Query, records: Sequence[tuple[int, Any]], zone: Labels) -> _LocalAnswer:
+    """Return the answer for a name that exists and has these records."""
+    if len(query.labels) == len(zone) and (query.qtype != m.ANY or not records):
+        records = [*records, (m.SOA, None), (m.NS, None)]  # as RFC 6303, 3 specifies for locally served zones
+    return _LocalAnswer(m.NOERROR, [r for r in records if query.qtype in (r[0], m.ANY)], zone)
 
 
-def _look_up_reverse(asked: m.Query, directory: Directory, domain: str, virtual: Network) -> _Found | None:
-    address = _reverse(asked.labels)
+def _look_up_reverse(query: m.Query, directory: NameDirectory, domain: str, virtual: Network) -> _LocalAnswer | None:
+    address = _reverse_address(query.labels)
     names: list[str] = []
     if address is not None:
-        names = ["localhost"] if address.is_loopback else _under(directory.names(str(address)), domain)
-    depth = _inside(asked.labels, virtual)
+        names = ["localhost"] if address.is_loopback else _qualified(directory.names(str(address)), domain)
+    depth = _reverse_zone_depth(query.labels, virtual)
     if not names and depth is None:
         return None
-    zone = asked.labels if depth is None else asked.labels[-depth:]
-    # A part of an address stands above whole ones, and so exists.
-    part = len(asked.labels) < (6 if virtual.version == 4 else 34) and _spells(asked.labels[:-2], virtual.version)
-    if not names and not part:
-        return _Found(m.NXDOMAIN, (), zone)
-    return _there(asked, [(m.PTR, name) for name in names], zone)
+    zone = query.labels if depth is None else query.labels[-depth:]
+    # A partial address is a parent of complete ones, and therefore exists.
+    is_partial = len(query.labels) < (6 if virtual.version == 4 else 34) and _are_address_labels(
+        query.labels[:-2], virtual.version
+    )
+    if not names and not is_partial:
+        return _LocalAnswer(m.NXDOMAIN, (), zone)
+    return _existing_name(query, [(m.PTR, name) for name in names], zone)
 
 
-def _inside(labels: Labels, virtual: Network) -> int | None:
-    """How many labels the zone has, of those that we serve for the virtual range, in which a reverse name is.
+def _reverse_zone_depth(labels: Labels, virtual: Network) -> int | None:
+    """Return the number of labels in the virtual range's reverse zone that contains this name, or None if none does.
 
-    A zone is cut at the first label's boundary below which everything is inside the range.
+    A zone is cut at the first label boundary below which all addresses are inside the range.
     """
     v4 = virtual.version == 4
     bits = 8 if v4 else 4
@@ -267,7 +276,7 @@ def _inside(labels: Labels, virtual: Network) -> int | None:
     if [label.lower() for label in labels[-2:]] != [b"in-addr" if v4 else b"ip6", b"arpa"] or len(labels) < depth:
         return None
     cut = labels[-depth:-2]
-    if not _spells(cut, virtual.version):
+    if not _are_address_labels(cut, virtual.version):
         return None
     number = 0
     for label in reversed(cut):
@@ -276,19 +285,19 @@ def _inside(labels: Labels, virtual: Network) -> int | None:
     return depth if ipaddress.ip_address(first.to_bytes(virtual.max_prefixlen // 8, "big")) in virtual else None
 
 
-def _spells(labels: Labels, version: int) -> bool:
-    """Whether these are octets, or nibbles, as reverse names have them."""
+def _are_address_labels(labels: Labels, version: int) -> bool:
+    """Return whether the labels are the decimal octets (IPv4) or hex nibbles (IPv6) of a reverse name."""
     if version == 4:
         return all(label.isdigit() and len(label) <= 3 and int(label) <= 255 for label in labels)
     return all(len(label) == 1 and label.lower() in b"0123456789abcdef" for label in labels)
 
 
-def _under(names: list[str], domain: str) -> list[str]:
+def _qualified(names: list[str], domain: str) -> list[str]:
     return [f"{name}.{domain}" if domain else name for name in names]
 
 
-def _reverse(labels: Labels) -> Address | None:
-    """The address that a whole reverse name spells (RFC 1035, 3.5; RFC 3596, 2.5), if it spells one."""
+def _reverse_address(labels: Labels) -> Address | None:
+    """Return the address of a complete reverse name (RFC 1035, 3.5; RFC 3596, 2.5), or None if it is not one."""
     lower = [label.lower() for label in labels]
     try:
         if lower[-2:] == [b"in-addr", b"arpa"] and len(lower) == 6:
@@ -300,57 +309,57 @@ def _reverse(labels: Labels) -> Address | None:
     return None
 
 
-def _build(asked: m.Query, found: _Found, over_tcp: bool) -> bytes:
-    """The message for `found`, cut to what the client takes."""
-    flags = m.QR | m.RA | (asked.flags & (m.RD | m.CD)) | (found.rcode & 15)
-    zone = found.zone
+def _build(query: m.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
+    """Encode the response, truncated if it exceeds the size that the client accepts."""
+    flags = m.QR | m.RA | (query.flags & (m.RD | m.CD)) | (answer.rcode & 15)
+    zone = answer.zone
     if zone is not None:
         flags |= m.AA
-        # Every zone of ours is an end of the question's name: a pointer says it (RFC 1035, 4.1.4).
-        apex = m.pointer(m.HEADER.size + len(m.name(asked.labels[: len(asked.labels) - len(zone)])) - 1)
+        # Each of our zones is a suffix of the question's name, so a pointer encodes it (RFC 1035, 4.1.4).
+        apex = m.pointer(m.HEADER.size + len(m.name(query.labels[: len(query.labels) - len(zone)])) - 1)
     else:
         apex = b"\0"
-    question = m.name(asked.labels) + asked.qtype.to_bytes(2, "big") + asked.qclass.to_bytes(2, "big")
+    question = m.name(query.labels) + query.qtype.to_bytes(2, "big") + query.qclass.to_bytes(2, "big")
     owner = m.pointer(m.HEADER.size)
-    limit = m.LIMIT if over_tcp else asked.size
-    records = found.records[: limit // 16 + 1]  # one takes 16 octets or more
-    answers = [m.record(owner, kind, TTL, _data(kind, value, apex)) for kind, value in records]
-    authority = [] if answers or zone is None else [m.record(apex, m.SOA, TTL, _data(m.SOA, None, apex))]
-    beside = [
-        m.record(_wire(value[1]), kind, TTL, _data(kind, text, apex))
-        for of, value in found.records
-        if of == m.SRV
-        for kind, text in found.beside
+    limit = m.MAX_SIZE if over_tcp else query.size
+    records = answer.records[: limit // 16 + 1]  # a record takes at least 16 bytes
+    answers = [m.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
+    authority = [] if answers or zone is None else [m.record(apex, m.SOA, TTL, _record_data(m.SOA, None, apex))]
+    additional = [
+        m.record(_encode_name(value[1]), kind, TTL, _record_data(kind, text, apex))
+        for rtype, value in answer.records
+        if rtype == m.SRV
+        for kind, text in answer.additional
     ]
-    opt = [] if asked.edns is None else [m.opt(asked.edns.dnssec_ok, found.rcode)]
+    opt = [] if query.edns is None else [m.opt(query.edns.dnssec_ok, answer.rcode)]
 
     def message(flags: int, *sections: Sequence[bytes]) -> bytes:
-        header = m.HEADER.pack(asked.id, flags, 1, *map(len, sections))
+        header = m.HEADER.pack(query.id, flags, 1, *map(len, sections))
         return b"".join([header, question, *chain(*sections)])
 
-    # What is only beside an answer may be missing (RFC 2181, 9).
-    for extra in ([*beside, *opt], opt):
-        whole = message(flags, answers, authority, extra)
-        if len(whole) <= limit:
-            return whole
+    # Additional records may be omitted without setting TC (RFC 2181, 9).
+    for extra in ([*additional, *opt], opt):
+        response = message(flags, answers, authority, extra)
+        if len(response) <= limit:
+            return response
     return message(flags | m.TC, [], [], opt)
 
 
-def _wire(text: str) -> bytes:
+def _encode_name(text: str) -> bytes:
     return m.name([label.encode("ascii") for label in text.split(".")])
 
 
-def _data(kind: int, value: Any, apex: bytes) -> bytes:
-    """A record's data; `apex` is the name of the zone."""
+def _record_data(kind: int, value: Any, apex: bytes) -> bytes:
+    """Encode a record's data. `apex` is the zone's encoded name."""
     if kind == m.PTR:
-        return _wire(value)
+        return _encode_name(value)
     if kind == m.SOA:
-        # The last field is how long a denial may be kept (RFC 2308, 4).
+        # The last field is the TTL of negative answers (RFC 2308, 4).
         return apex + b"\x0ahostmaster" + apex + struct.pack("!5I", 1, 60, 60, 60, TTL)
     if kind == m.NS:
         return apex
     if kind == m.SRV:
-        # One virtual address stands for all instances: which is taken is decided at connect().
+        # One virtual IP stands for all instances. The instance is chosen at connect().
         port, target = value
-        return struct.pack("!3H", 0, 0, port) + _wire(target)
+        return struct.pack("!3H", 0, 0, port) + _encode_name(target)
     return ipaddress.ip_address(value).packed

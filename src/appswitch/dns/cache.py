@@ -1,58 +1,57 @@
-"""Upstreams' answers, kept as long as they may be (RFC 2181, 5; RFC 2308, 5). Pure: the clock is handed in.
+"""Caches the answers of upstream DNS servers for their TTL (RFC 2181, 5; RFC 2308, 5). The caller supplies the time.
 
-Whole messages are kept, each for its own question: what came along in an answer is never used for another one.
+Whole messages are cached by question, so the extra records of one answer are never used for another question.
 """
 
 from __future__ import annotations
 
 from collections.abc import Hashable
 
-from appswitch.dns.upstream import Answer
+from appswitch.dns.upstream import UpstreamAnswer
 
-ENTRIES = 2048
-SIZE = 4 << 20  # octets of messages
+MAX_ENTRIES = 2048
+MAX_SIZE = 4 << 20  # total bytes of the messages
 
 
 class Cache:
-    """Bounded; who was not asked for longest makes room."""
+    """A cache of limited size that evicts the least recently used answer."""
 
-    def __init__(self, entries: int = ENTRIES, size: int = SIZE) -> None:
-        self._most, self._largest = entries, size
-        self._kept: dict[Hashable, tuple[float, Answer]] = {}
+    def __init__(self, entries: int = MAX_ENTRIES, size: int = MAX_SIZE) -> None:
+        self._max_entries, self._max_size = entries, size
+        self._entries: dict[Hashable, tuple[float, UpstreamAnswer]] = {}
         self._size = 0
 
     def __len__(self) -> int:
-        return len(self._kept)
+        return len(self._entries)
 
-    def get(self, key: Hashable, now: float) -> tuple[Answer, int] | None:
-        """The answer and for how many whole seconds it was kept; None when there is none that may still be used."""
-        found = self._kept.pop(key, None)
-        if found is None:
+    def get(self, key: Hashable, now: float) -> tuple[UpstreamAnswer, int] | None:
+        """Return the cached answer and its age in whole seconds, or None if it is missing or has expired."""
+        entry = self._entries.pop(key, None)
+        if entry is None:
             return None
-        since, answer = found
-        age = int(now - since)
+        stored_at, answer = entry
+        age = int(now - stored_at)
         if age >= answer.lifetime:
             self._size -= len(answer.message)
             return None
-        self._kept[key] = found  # at the end: it was asked for last
+        self._entries[key] = entry  # move it to the end, as the most recently used
         return answer, age
 
-    def put(self, key: Hashable, answer: Answer, now: float) -> None:
-        """Keep an answer that came now, if it may be kept."""
+    def put(self, key: Hashable, answer: UpstreamAnswer, now: float) -> None:
+        """Store an answer that has just arrived, unless it is uncacheable or too large."""
         self._drop(key)
-        if not 0 < len(answer.message) <= self._largest // 16 or answer.lifetime <= 0:
+        if not 0 < len(answer.message) <= self._max_size // 16 or answer.lifetime <= 0:
             return
-        self._kept[key] = now, answer
+        self._entries[key] = now, answer
         self._size += len(answer.message)
-        while len(self._kept) > self._most or self._size > self._largest:
-            self._drop(next(iter(self._kept)))
+        while len(self._entries) > self._max_entries or self._size > self._max_size:
+            self._drop(next(iter(self._entries)))
 
     def clear(self) -> None:
-        """Forget everything."""
-        self._kept.clear()
+        self._entries.clear()
         self._size = 0
 
     def _drop(self, key: Hashable) -> None:
-        found = self._kept.pop(key, None)
-        if found is not None:
-            self._size -= len(found[1].message)
+        entry = self._entries.pop(key, None)
+        if entry is not None:
+            self._size -= len(entry[1].message)

@@ -1,8 +1,8 @@
-"""Asking the host's resolvers on a program's behalf, inside the relay's loop: nothing blocks, there are no
-threads, and no timer while nothing is in flight. What is asked when is decided in `dns.inquiries`.
+"""Forwards programs' DNS queries to the host's resolvers. This file has the sockets, and inquiries.py the decisions.
 
-Each question goes out from a socket of its own: connected, so that only the asked server's datagrams arrive and
-a refusal is heard at once; from a port that the kernel picks; under an id of our own (RFC 5452, 9.2).
+It runs in the relay's event loop: nothing blocks, there are no threads, and no timer runs while nothing is in flight.
+Each attempt uses a new socket with a port that the kernel picks, and a random id (RFC 5452, 9.2). The socket is
+connected, so that only that server's datagrams arrive and a refusal is reported immediately.
 """
 
 from __future__ import annotations
@@ -18,34 +18,34 @@ from typing import Protocol
 
 from appswitch.dns import message as m
 from appswitch.dns.cache import Cache
-from appswitch.dns.inquiries import LIMIT, SHARE, Abandon, Deliver, Effect, Inquiries, Send
-from appswitch.dns.resolv_conf import Followed, ResolvConf, parse_server
+from appswitch.dns.inquiries import MAX_PER_OWNER, MAX_WAITING, Abandon, Deliver, Effect, Inquiries, Send
+from appswitch.dns.resolv_conf import ResolvConf, ResolvConfWatcher, parse_server
 from appswitch.linux.event_loop import EventLoop
 
-_DRAIN = 16  # datagrams of one socket in a turn of the loop: a shower of wrong answers must not hold it up
+_MAX_READS = 16  # for one socket in each turn of the loop, so that a flood of wrong answers cannot stall it
 
-Answer = Callable[[bytes], None]
-Heard = Callable[[bytes | None], bool]
-"""Takes a message, or None when none will come; it says whether to go on."""
+OnAnswer = Callable[[bytes], None]
+OnResponse = Callable[[bytes | None], bool]
+"""Receives a message, or None if the attempt has failed. Returns whether to keep reading."""
 
 
-class Attempt(Protocol):
-    """A question on its way to one server."""
+class UpstreamAttempt(Protocol):
+    """A query in flight to one server."""
 
     def close(self) -> None: ...
 
 
 class Stats(Protocol):
-    """Counters by their names in `table.counters`: those of DNS, `datagrams_refused`, `spoofed` and `faults`."""
+    """Adds to counters of `table.counters`: those of DNS, `datagrams_refused`, `spoofed` and `faults`."""
 
     def add(self, name: str, n: int = 1) -> None: ...
 
 
 class Forwarder:
-    """Takes queries and gives for each exactly one answer, under the query's id, possibly from its cache.
+    """Gives each query exactly one answer, with the query's id and possibly from the cache.
 
-    `upstreams` (see `parse_server`) replaces the servers of the host's resolv.conf, which is else followed.
-    `attempt` sends a question in place of `by_socket`. `cache` replaces one of the usual size.
+    `upstreams` (see `parse_server`) overrides the servers of the host's resolv.conf, whose changes are otherwise
+    followed. `attempt` replaces `open_socket` for sending a query, and `cache` replaces the default cache.
     """
 
     def __init__(
@@ -55,60 +55,60 @@ class Forwarder:
         upstreams: list[str] | None = None,
         *,
         host: Callable[[], ResolvConf] | None = None,
-        limit: int = LIMIT,
-        share: int = SHARE,
-        attempt: Callable[[Send, Heard], Attempt] | None = None,
+        limit: int = MAX_WAITING,
+        share: int = MAX_PER_OWNER,
+        attempt: Callable[[Send, OnResponse], UpstreamAttempt] | None = None,
         cache: Cache | None = None,
     ) -> None:
-        self._attempt = attempt or partial(by_socket, loop)
+        self._attempt = attempt or partial(open_socket, loop)
         self._stats, self._clock = stats, loop.now
-        self._fixed = None if upstreams is None else tuple(parse_server(text) for text in upstreams)
-        self._host = host or Followed().now
-        self._seen: ResolvConf | None = None
-        self._asked = self._host()
-        self._inquiries = Inquiries(loop, self._do, lambda: secrets.randbits(16), cache, limit, share)
-        self._sockets: dict[int, Attempt] = {}
+        self._fixed_servers = None if upstreams is None else tuple(parse_server(text) for text in upstreams)
+        self._host = host or ResolvConfWatcher().current
+        self._last_host_conf: ResolvConf | None = None
+        self._conf = self._host()
+        self._inquiries = Inquiries(loop, self._apply, lambda: secrets.randbits(16), cache, limit, share)
+        self._sockets: dict[int, UpstreamAttempt] = {}
 
     def __len__(self) -> int:
-        """Queries in flight."""
+        """Return the number of queries in flight."""
         return len(self._inquiries)
 
     def submit(
-        self, query: bytes, owner: Hashable, over_tcp: bool, deliver: Answer, servers: ResolvConf | None = None
+        self, query: bytes, owner: Hashable, over_tcp: bool, deliver: OnAnswer, servers: ResolvConf | None = None
     ) -> None:
-        """Ask. `deliver` is called once with the answer, possibly before this returns.
+        """Forward a well-formed query. `deliver` is called once with the answer, possibly before this returns.
 
-        `query` must be well formed. `over_tcp`: the client takes an answer of any size. `servers`: whom to ask
-        this time; only for a forwarder whose cache keeps nothing.
+        `over_tcp` means that the client accepts an answer of any size. `servers` overrides the servers for this query,
+        which is valid only if the forwarder's cache stores nothing.
         """
         waiting = len(self._inquiries)
         effects = self._inquiries.ask(query, owner, deliver, over_tcp, servers or self._resolvers(), self._clock())
         self._stats.add("dns_forwarded", len(self._inquiries) - waiting)
-        self._do(effects)
+        self._apply(effects)
 
     def forget(self, owner: Hashable) -> None:
-        """The owner is gone: nothing is delivered to it any more."""
-        self._do(self._inquiries.forget(owner))
+        """Cancel the queries of an owner that is gone."""
+        self._apply(self._inquiries.forget(owner))
 
     def close(self) -> None:
-        """Drop everything in flight without an answer."""
-        self._do(self._inquiries.close())
+        """Drop all queries in flight without answering them."""
+        self._apply(self._inquiries.close())
 
     def _resolvers(self) -> ResolvConf:
-        """Whom to ask, and how. What other servers said is not theirs: it goes when they change."""
+        """Return the current servers and options. If they have changed, clear the cache of the old servers' answers."""
         host = self._host()
-        if host is not self._seen:
-            self._seen = host
-            self._asked = host if self._fixed is None else dataclasses.replace(host, servers=self._fixed)
+        if host is not self._last_host_conf:
+            self._last_host_conf = host
+            self._conf = host if self._fixed_servers is None else dataclasses.replace(host, servers=self._fixed_servers)
             self._inquiries.cache.clear()
-        return self._asked
+        return self._conf
 
-    def _do(self, effects: list[Effect]) -> None:
-        left = deque(effects)
-        while left:
-            effect = left.popleft()
+    def _apply(self, effects: list[Effect]) -> None:
+        queue = deque(effects)
+        while queue:
+            effect = queue.popleft()
             if isinstance(effect, Send):
-                left.extend(self._send(effect))
+                queue.extend(self._send(effect))
             elif isinstance(effect, Abandon):
                 sock = self._sockets.pop(effect.attempt, None)
                 if sock is not None:
@@ -122,34 +122,34 @@ class Forwarder:
         effect.client(effect.message)
 
     def _send(self, send: Send) -> list[Effect]:
-        def heard(message: bytes | None) -> bool:
+        def on_response(message: bytes | None) -> bool:
             now = self._clock()
             if message is None:
-                self._do(self._inquiries.failed(send.attempt, now))
+                self._apply(self._inquiries.failed(send.attempt, now))
             else:
-                self._do(self._inquiries.heard(send.attempt, message, now))
+                self._apply(self._inquiries.on_response(send.attempt, message, now))
             return send.attempt in self._sockets
 
         try:
-            self._sockets[send.attempt] = self._attempt(send, heard)
-        except OSError:  # nobody there, out of descriptors, or a family that this host has not
+            self._sockets[send.attempt] = self._attempt(send, on_response)
+        except OSError:  # no server there, out of descriptors, or an address family that this host lacks
             return self._inquiries.failed(send.attempt, self._clock())
         return []
 
 
-def by_socket(loop: EventLoop, send: Send, heard: Heard) -> Attempt:
-    """OSError when the question cannot be sent."""
-    return (_Stream if send.over_tcp else _Datagram)(loop, send, heard)
+def open_socket(loop: EventLoop, send: Send, on_response: OnResponse) -> UpstreamAttempt:
+    """Send a query from a new socket. Raises OSError if it cannot be sent."""
+    return (_TcpSocket if send.over_tcp else _UdpSocket)(loop, send, on_response)
 
 
 class _Socket:
-    """One attempt's."""
+    """The socket of one attempt."""
 
     kind: int
 
-    def __init__(self, loop: EventLoop, send: Send, heard: Heard) -> None:
-        """Raises OSError when the question cannot be sent."""
-        self._loop, self._heard = loop, heard
+    def __init__(self, loop: EventLoop, send: Send, on_response: OnResponse) -> None:
+        """Raises OSError if the query cannot be sent."""
+        self._loop, self._on_response = loop, on_response
         family, address = send.server
         self.sock = socket.socket(family, self.kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         try:
@@ -159,7 +159,7 @@ class _Socket:
             raise
 
     def start(self, address: tuple[object, ...], wire: bytes) -> None:
-        """Send, or begin to, and watch."""
+        """Start sending the query, and register the socket with the loop."""
         raise NotImplementedError
 
     def close(self) -> None:
@@ -167,28 +167,28 @@ class _Socket:
         self.sock.close()
 
 
-class _Datagram(_Socket):
+class _UdpSocket(_Socket):
     kind = socket.SOCK_DGRAM
 
     def start(self, address: tuple[object, ...], wire: bytes) -> None:
         self.sock.connect(address)
         self.sock.send(wire)
-        self._loop.watch(self.sock.fileno(), select.EPOLLIN, self._ready)
+        self._loop.watch(self.sock.fileno(), select.EPOLLIN, self._on_ready)
 
-    def _ready(self, _events: int) -> None:
-        for _ in range(_DRAIN):
+    def _on_ready(self, _events: int) -> None:
+        for _ in range(_MAX_READS):
             try:
-                message = self.sock.recv(m.LIMIT)
+                message = self.sock.recv(m.MAX_SIZE)
             except BlockingIOError:
                 return
-            except OSError:  # ECONNREFUSED, EHOSTUNREACH, ...: nobody is there
-                self._heard(None)
+            except OSError:  # ECONNREFUSED, EHOSTUNREACH, ...: no server is there
+                self._on_response(None)
                 return
-            if not self._heard(message):
+            if not self._on_response(message):
                 return
 
 
-class _Stream(_Socket):
+class _TcpSocket(_Socket):
     kind = socket.SOCK_STREAM
 
     def start(self, address: tuple[object, ...], wire: bytes) -> None:
@@ -197,24 +197,24 @@ class _Stream(_Socket):
             self.sock.connect(address)
         except BlockingIOError:
             pass
-        self._loop.watch(self.sock.fileno(), select.EPOLLOUT, self._ready)
+        self._loop.watch(self.sock.fileno(), select.EPOLLOUT, self._on_ready)
 
-    def _ready(self, _events: int) -> None:
+    def _on_ready(self, _events: int) -> None:
         try:
             if self._unsent:
                 self._unsent = self._unsent[self.sock.send(self._unsent) :]
                 if not self._unsent:
                     self._loop.change(self.sock.fileno(), select.EPOLLIN)
                 return
-            chunk = self.sock.recv(m.LIMIT + 2)
+            chunk = self.sock.recv(m.MAX_SIZE + 2)
         except BlockingIOError:
             return
         except OSError:
-            self._heard(None)
+            self._on_response(None)
             return
         self._received += chunk
         length = int.from_bytes(self._received[:2], "big")
         if len(self._received) >= 2 + length and length:
-            self._heard(self._received[2 : 2 + length])
+            self._on_response(self._received[2 : 2 + length])
         elif not chunk or (len(self._received) >= 2 and not length):
-            self._heard(None)
+            self._on_response(None)

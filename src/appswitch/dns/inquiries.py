@@ -1,9 +1,9 @@
-"""Which upstream is asked what and when, and who gets its answer. No I/O: events come in, effects go out.
+"""Decides which upstream DNS server is asked when, and which clients get its answer. No I/O: events in, effects out.
 
-A question is put to the servers in turn, each as often as the host's resolv.conf says (`attempts`), all within the
-time that it gives one server (`timeout`): so a client, which sees one server, hears of a failure before it gives up.
-A server is waited for until the end though others are asked meanwhile, and the first answer counts. Clients that ask
-the same at the same time share one question: there is only one id to guess for a forger (RFC 5452, 5).
+An inquiry is one question in flight. It goes to the servers in turn, each as often as the host's resolv.conf says
+(`attempts`), all within the `timeout` of one server. A client sees only one server, and thus learns of a failure before
+it gives up. Earlier attempts stay open while later ones are made, and the first answer wins. Clients that ask the same
+question at the same time share one inquiry, so that a forger has only one id to guess (RFC 5452, 5).
 """
 
 from __future__ import annotations
@@ -21,17 +21,17 @@ from appswitch.dns.cache import Cache
 from appswitch.dns.resolv_conf import ResolvConf, Server
 from appswitch.linux.timers import Timers
 
-LIMIT = 1024  # clients that wait
-SHARE = 256  # of them, of one owner: one program's flood must not take the resolvers from the others
-SHUNNED = 30.0  # seconds for which a server that was silent is asked after the others
-HURRY = 0.9  # of `timeout` it may take until a client hears that it failed
+MAX_WAITING = 1024  # waiting clients in total
+MAX_PER_OWNER = 256  # waiting clients of one owner, so that one program's flood cannot starve the others
+SILENT_PENALTY = 30.0  # seconds for which a server that did not answer is asked last
+TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failure
 
-_CANNOT_TELL = (m.FORMERR, m.SERVFAIL, m.NOTIMP, m.REFUSED)
+_RETRY_RCODES = (m.FORMERR, m.SERVFAIL, m.NOTIMP, m.REFUSED)
 
 
 @dataclass(frozen=True, slots=True)
 class Send:
-    """Put `wire` to `server` from a socket of its own. What comes is `heard` under this attempt's number."""
+    """Send `wire` to `server` from a new socket. Pass responses to `on_response` with this attempt's number."""
 
     attempt: int
     server: Server
@@ -48,7 +48,7 @@ class Abandon:
 
 @dataclass(frozen=True, slots=True)
 class Deliver:
-    """`message` is the answer for `client`; `counted` is the counter to add to, if any."""
+    """Give `message` to `client` as its answer, and increment the counter `counted`, if any."""
 
     client: Any
     message: bytes
@@ -68,21 +68,21 @@ class _Client:
 
 @dataclass(eq=False, slots=True)
 class _Inquiry:
-    """One question in flight. `turns`: the servers still to be asked, in order, each as often as it will be."""
+    """One question in flight. `servers_left` lists the remaining attempts in order, `retry_interval` seconds apart."""
 
     key: Hashable
     over_tcp: bool
     query: m.Query
     raw: bytes
-    turns: list[Server]
-    step: float
-    patience: float
+    servers_left: list[Server]
+    retry_interval: float
+    timeout: float
     deadline: float
-    latest: float
-    begin_over_tcp: bool
+    max_deadline: float
+    start_over_tcp: bool
     clients: list[_Client] = field(default_factory=list)
     pending: dict[int, _Attempt] = field(default_factory=dict)
-    fallback: upstream.Answer | None = None
+    fallback: upstream.UpstreamAnswer | None = None
     timer: int = 0
 
 
@@ -92,13 +92,13 @@ class _Attempt:
     server: Server
     wire: bytes
     over_tcp: bool
-    since: float
+    sent_at: float
 
 
 class Inquiries:
-    """Every client gets exactly one answer, under its own id: SERVFAIL when no server answers or too many wait.
+    """The questions in flight. Each client gets exactly one answer: SERVFAIL if no server answers or too many wait.
 
-    `on_timeout` gets the effects of a timer. `random_id` gives an unpredictable number of 16 bits.
+    `on_timeout` receives the effects of a timer. `random_id` returns an unpredictable 16-bit number.
     """
 
     def __init__(
@@ -107,8 +107,8 @@ class Inquiries:
         on_timeout: Callable[[list[Effect]], None],
         random_id: Callable[[], int],
         cache: Cache | None = None,
-        limit: int = LIMIT,
-        share: int = SHARE,
+        limit: int = MAX_WAITING,
+        share: int = MAX_PER_OWNER,
     ) -> None:
         self.cache = Cache() if cache is None else cache
         self._random_id, self._limit, self._share = random_id, limit, share
@@ -116,71 +116,73 @@ class Inquiries:
         self._attempts: dict[int, _Attempt] = {}
         self._owners: Counter[Hashable] = Counter()
         self._waiting = 0
-        self._silent: dict[Server, float] = {}
+        self._silent_until: dict[Server, float] = {}
         self._timers, self._on_timeout = timers, on_timeout
         self._numbers = itertools.count()
-        self._begun = 0
+        self._started_count = 0
 
     def __len__(self) -> int:
-        """Clients that wait."""
+        """Return the number of waiting clients."""
         return self._waiting
 
     def ask(
         self, raw: bytes, owner: Hashable, client: Any, over_tcp: bool, host: ResolvConf, now: float
     ) -> list[Effect]:
-        """A client's query, which must be well formed. `over_tcp`: the client takes an answer of any size."""
+        """Handle a client's well-formed query. `over_tcp` means that the client accepts an answer of any size."""
         query = m.parse_query(raw)
         key = upstream.key_of(query, raw)
-        kept = self.cache.get(key, now)
-        if kept is not None:
-            answer, age = kept
-            return [Deliver(client, answer.to(query, raw, over_tcp, age), "dns_cached")]
+        cached = self.cache.get(key, now)
+        if cached is not None:
+            answer, age = cached
+            return [Deliver(client, answer.for_client(query, raw, over_tcp, age), "dns_cached")]
         if self._waiting >= self._limit or self._owners[owner] >= self._share:
             return [Deliver(client, m.error(raw, m.SERVFAIL), "dns_failed")]
         self._owners[owner] += 1
         self._waiting += 1
         inquiry = self._open.get((key, over_tcp, host.servers))
         if inquiry is None:
-            inquiry = self._begin(query, raw, (key, over_tcp, host.servers), over_tcp, host, now)
+            inquiry = self._start_inquiry(query, raw, (key, over_tcp, host.servers), over_tcp, host, now)
             inquiry.clients.append(_Client(owner, client, query, raw))
             return self._ask_next(inquiry, now)
         inquiry.clients.append(_Client(owner, client, query, raw))
         return []
 
-    def heard(self, attempt: int, message: bytes, now: float) -> list[Effect]:
-        """Something came from the server that the attempt went to; by UDP it may be forged."""
-        known = self._attempts.get(attempt)
-        if known is None:
+    def on_response(self, attempt: int, message: bytes, now: float) -> list[Effect]:
+        """Handle a message on an attempt's socket. Over UDP, it may be forged."""
+        sent = self._attempts.get(attempt)
+        if sent is None:
             return []
-        if not m.answers_query(message, known.wire):
-            return self.failed(attempt, now) if known.over_tcp else []
+        if not m.answers_query(message, sent.wire):
+            return self.failed(attempt, now) if sent.over_tcp else []
         try:
             answer = upstream.read(message)
-        except m.Malformed:
+        except m.MalformedDns:
             return self.failed(attempt, now)
-        inquiry = known.inquiry
-        self._silent.pop(known.server, None)
-        if answer.truncated and known.over_tcp:
+        inquiry = sent.inquiry
+        self._silent_until.pop(sent.server, None)
+        if answer.truncated and sent.over_tcp:
             return self.failed(attempt, now)
         if answer.truncated and inquiry.over_tcp:
             effects = self._abandon(attempt)
-            inquiry.deadline = min(now + inquiry.patience, inquiry.latest)
-            return effects + self._send(inquiry, known.server, True, now)
-        if answer.rcode in _CANNOT_TELL:
-            # As the C library does: this server cannot tell, another may.
+            inquiry.deadline = min(now + inquiry.timeout, inquiry.max_deadline)
+            return effects + self._send(inquiry, sent.server, True, now)
+        if answer.rcode in _RETRY_RCODES:
+            # Like the C library, try another server, which may be able to answer.
             inquiry.fallback = inquiry.fallback or answer
             return self.failed(attempt, now)
-        return self._finish(inquiry, answer, now, known.server)
+        return self._finish(inquiry, answer, now, sent.server)
 
     def failed(self, attempt: int, now: float) -> list[Effect]:
-        """Nothing will come of the attempt: no socket, nobody there, the connection ended. It is over."""
-        known = self._attempts.get(attempt)
-        if known is None:
+        """End an attempt that failed: it got no socket, was refused, or lost its connection. Skip that server from now
+        on.
+        """
+        sent = self._attempts.get(attempt)
+        if sent is None:
             return []
-        inquiry = known.inquiry
+        inquiry = sent.inquiry
         effects = self._abandon(attempt)
-        inquiry.turns = [server for server in inquiry.turns if server != known.server]
-        if inquiry.turns:
+        inquiry.servers_left = [server for server in inquiry.servers_left if server != sent.server]
+        if inquiry.servers_left:
             return effects + self._ask_next(inquiry, now)
         return effects if inquiry.pending else effects + self._finish(inquiry, None, now)
 
@@ -189,7 +191,7 @@ class Inquiries:
         return [effect for owner in list(self._owners) for effect in self.forget(owner)]
 
     def forget(self, owner: Hashable) -> list[Effect]:
-        """The owner is gone, and nothing is delivered to it any more."""
+        """Cancel the queries of an owner that is gone."""
         effects: list[Effect] = []
         waiting = self._owners.pop(owner, 0)
         if not waiting:
@@ -201,25 +203,25 @@ class Inquiries:
                 effects += self._end(inquiry)
         return effects
 
-    # -----------------------------------------------------------------------------------------------
+    # Internals
 
-    def _begin(
+    def _start_inquiry(
         self, query: m.Query, raw: bytes, key: Hashable, over_tcp: bool, host: ResolvConf, now: float
     ) -> _Inquiry:
-        turns = self._order(host, now) * host.attempts
-        self._begun += 1
-        patience = host.timeout * HURRY
+        servers_left = self._order(host, now) * host.attempts
+        self._started_count += 1
+        timeout = host.timeout * TIMEOUT_FRACTION
         inquiry = _Inquiry(
             key,
             over_tcp,
             query,
             raw,
-            turns,
-            step=patience / (len(turns) + 1),
-            patience=patience,
-            deadline=now + patience,
-            latest=now + 2 * patience,  # once for UDP and once for TCP, however many servers ask for that
-            begin_over_tcp=host.over_tcp,
+            servers_left,
+            retry_interval=timeout / (len(servers_left) + 1),
+            timeout=timeout,
+            deadline=now + timeout,
+            max_deadline=now + 2 * timeout,  # one timeout for UDP and one for TCP, however many servers truncate
+            start_over_tcp=host.over_tcp,
         )
         self._open[key] = inquiry
         return inquiry
@@ -227,20 +229,22 @@ class Inquiries:
     def _order(self, host: ResolvConf, now: float) -> list[Server]:
         servers = list(dict.fromkeys(host.servers))
         if host.rotate:
-            first = self._begun % len(servers)
+            first = self._started_count % len(servers)
             servers = servers[first:] + servers[:first]
-        # A stable sort: those that answer keep the order that the host's administrator gave them.
-        return sorted(servers, key=lambda server: self._silent.get(server, 0.0) > now)
+        # The sort is stable, so responsive servers keep their configured order.
+        return sorted(servers, key=lambda server: self._silent_until.get(server, 0.0) > now)
 
     def _ask_next(self, inquiry: _Inquiry, now: float) -> list[Effect]:
-        return self._send(inquiry, inquiry.turns.pop(0), inquiry.begin_over_tcp, now)
+        return self._send(inquiry, inquiry.servers_left.pop(0), inquiry.start_over_tcp, now)
 
     def _send(self, inquiry: _Inquiry, server: Server, over_tcp: bool, now: float) -> list[Effect]:
         number = next(self._numbers)
         wire = upstream.question(inquiry.query, inquiry.raw, self._random_id())
         attempt = _Attempt(inquiry, server, wire, over_tcp, now)
         self._attempts[number] = inquiry.pending[number] = attempt
-        self._schedule(inquiry, min(inquiry.deadline, now + inquiry.step) if inquiry.turns else inquiry.deadline)
+        self._schedule(
+            inquiry, min(inquiry.deadline, now + inquiry.retry_interval) if inquiry.servers_left else inquiry.deadline
+        )
         return [Send(number, server, wire, over_tcp)]
 
     def _schedule(self, inquiry: _Inquiry, when: float) -> None:
@@ -252,26 +256,26 @@ class Inquiries:
         now = self._timers.now()
         if now >= inquiry.deadline:
             self._on_timeout(self._finish(inquiry, None, now))
-        elif inquiry.turns:
+        elif inquiry.servers_left:
             self._on_timeout(self._ask_next(inquiry, now))
         else:
             self._schedule(inquiry, inquiry.deadline)
 
     def _abandon(self, attempt: int) -> list[Effect]:
-        known = self._attempts.pop(attempt)
-        del known.inquiry.pending[attempt]
+        sent = self._attempts.pop(attempt)
+        del sent.inquiry.pending[attempt]
         return [Abandon(attempt)]
 
     def _finish(
-        self, inquiry: _Inquiry, answer: upstream.Answer | None, now: float, server: Server | None = None
+        self, inquiry: _Inquiry, answer: upstream.UpstreamAnswer | None, now: float, server: Server | None = None
     ) -> list[Effect]:
-        """Answer the clients; without an answer (of `server`) by what some server said, or SERVFAIL."""
-        if len(self._silent) > LIMIT:  # a container may address any number of servers
-            self._silent.clear()
+        """Give the clients the answer of `server`. Without one, give them an earlier error response, or SERVFAIL."""
+        if len(self._silent_until) > MAX_WAITING:  # a container may address any number of servers
+            self._silent_until.clear()
         for attempt in inquiry.pending.values():
-            # Of who answers now an earlier question may have been lost.
-            if attempt.server != server and now - attempt.since >= inquiry.step * 0.9:
-                self._silent[attempt.server] = now + SHUNNED
+            # The server that answered is not penalized, because an earlier query to it may just have been lost.
+            if attempt.server != server and now - attempt.sent_at >= inquiry.retry_interval * 0.9:
+                self._silent_until[attempt.server] = now + SILENT_PENALTY
         if answer is not None:
             self.cache.put(upstream.key_of(inquiry.query, inquiry.raw), answer, now)
         answer = answer or inquiry.fallback
@@ -284,11 +288,11 @@ class Inquiries:
             if answer is None:
                 effects.append(Deliver(client.client, m.error(client.raw, m.SERVFAIL), "dns_failed"))
             else:
-                effects.append(Deliver(client.client, answer.to(client.query, client.raw, inquiry.over_tcp)))
+                effects.append(Deliver(client.client, answer.for_client(client.query, client.raw, inquiry.over_tcp)))
         return effects
 
     def _end(self, inquiry: _Inquiry) -> list[Effect]:
-        """Nothing more is sent or heard for it."""
+        """Remove an inquiry, with its timer and its attempts."""
         del self._open[inquiry.key]
         self._timers.cancel(inquiry.timer)
         return [effect for attempt in list(inquiry.pending) for effect in self._abandon(attempt)]

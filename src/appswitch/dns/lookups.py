@@ -10,8 +10,8 @@ from collections.abc import Hashable
 from dataclasses import dataclass, field
 from typing import Generic, TypeVar
 
-#: Seconds to wait for a further query: in general, and after the name without a search domain, which is tried last.
-QUIET, QUIET_AT_END = 1.0, 0.02
+#: Seconds to wait for a further query: normally, and after the name without a search domain, which is tried last.
+IDLE_TIMEOUT, FINAL_IDLE_TIMEOUT = 1.0, 0.02
 #: Seconds after which a failure is reported even if queries keep coming, or one is never answered.
 MAX_AGE = 30.0
 #: More queries than one lookup sends: a client that retries without a pause must not postpone the report.
@@ -26,14 +26,14 @@ def _within(name: str, stem: str) -> bool:
 
 
 @dataclass(slots=True)
-class Group:
+class QueryGroup:
     """One program's overlapping queries with the same first label.
 
     `suffix` is the search domain that the program tries first, with a leading dot; None if that is unknown.
     """
 
     suffix: str | None
-    began: float
+    started_at: float
     due: float = 0.0
     queries: int = 0
     in_flight: int = 0
@@ -42,39 +42,42 @@ class Group:
     resolved: set[str] = field(default_factory=set)
 
     def failures(self) -> dict[str, int]:
-        """The response code for each name that the program looked up in vain."""
+        """Return the response code of each name whose lookup failed."""
         if self.suffix is None and self.resolved:
             return {}
         stems = {name.removesuffix(self.suffix or "") for name in self.failed}
-        found = {}
+        codes = {}
         for stem in stems:
             is_variant = any(other != stem and _within(stem, other) for other in stems)
             if not is_variant and not any(_within(name, stem) for name in self.resolved):
                 name = min((name for name in self.failed if _within(name, stem)), key=len)
-                found[name] = self.failed[name]
-        return found
+                codes[name] = self.failed[name]
+        return codes
 
 
 class Lookups(Generic[Client]):
-    """Holds at most MAX_GROUPS groups, and drops the oldest for a new one."""
+    """The lookups in progress. It holds at most MAX_GROUPS groups, and drops the oldest for a new one."""
 
     def __init__(self) -> None:
-        self.groups: dict[tuple[Client, str], Group] = {}
+        self.groups: dict[tuple[Client, str], QueryGroup] = {}
 
-    def asked(self, client: Client, name: str, suffix: str | None, now: float) -> Group:
+    def on_query(self, client: Client, name: str, suffix: str | None, now: float) -> QueryGroup:
+        """Note a query, and return its group."""
         key = client, name.partition(".")[0]
         group = self.groups.get(key)
         if group is None:
             if len(self.groups) >= MAX_GROUPS:
                 del self.groups[next(iter(self.groups))]
-            group = self.groups[key] = Group(suffix, now)
+            group = self.groups[key] = QueryGroup(suffix, now)
         group.queries += 1
         group.in_flight += 1
-        group.due = group.began + MAX_AGE
+        group.due = group.started_at + MAX_AGE
         return group
 
-    def answered(self, client: Client, name: str, group: Group, code: int | None, now: float) -> float | None:
-        """Note a response code: 0 if the name exists, None if it says nothing. Returns when to call `take_failures`."""
+    def on_response(self, client: Client, name: str, group: QueryGroup, code: int | None, now: float) -> float | None:
+        """Note a response: `code` is 0 if the name exists, and None if inconclusive. Return when to call
+        `take_failures`.
+        """
         key = client, name.partition(".")[0]
         if self.groups.get(key) is not group:
             return None
@@ -89,12 +92,12 @@ class Lookups(Generic[Client]):
             del self.groups[key]
             return None
         is_last = next(iter(group.failed)).startswith(name + ".")
-        wait = 0.0 if group.queries >= MAX_QUERIES else QUIET_AT_END if is_last else QUIET
+        wait = 0.0 if group.queries >= MAX_QUERIES else FINAL_IDLE_TIMEOUT if is_last else IDLE_TIMEOUT
         group.due = min(group.due, now + wait)
         return group.due
 
     def take_failures(self, now: float) -> list[tuple[Client, str, int]]:
-        """Remove the groups that are due. Returns the client, name and response code of each failed lookup."""
+        """Remove the groups that are due. Return the client, name and response code of each failed lookup."""
         due = [(key[0], self.groups.pop(key)) for key, group in list(self.groups.items()) if group.due <= now]
         return [(client, *failure) for client, group in due for failure in sorted(group.failures().items())]
 

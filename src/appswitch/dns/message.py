@@ -1,8 +1,7 @@
-"""The few things about a DNS message that are needed before, or without, decoding it whole (RFC 1035, 4.1).
+"""The DNS wire format (RFC 1035, 4.1): the few parts that must be read or written without decoding a whole message.
 
-A query comes from a program that may be hostile, so what is read here is read by a parser that does work
-proportional to the message and follows no compression pointer: in a query the question is the first name, so
-there is nothing that it could point at. What an upstream says is in `dns.upstream`.
+A query comes from a program that may be hostile. The parser therefore takes linear time and follows no compression
+pointer. A query needs none, because its question is the first name. upstream.py reads the answers of servers.
 """
 
 from __future__ import annotations
@@ -13,10 +12,10 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 HEADER = struct.Struct("!6H")
-_FIELDS = struct.Struct("!HHIH")  # of a record after its name: type, class, TTL, length of its data
-LIMIT = 65535  # octets; what the length prefix of DNS over TCP can say
-CLASSIC = 512  # octets; a UDP message without EDNS0 (RFC 1035, 4.2.1)
-EDNS_SIZE = 1232  # octets; what we send and announce: fits every IPv6 path without fragments (RFC 9715)
+_FIELDS = struct.Struct("!HHIH")  # of a record, after its name: type, class, TTL, data length
+MAX_SIZE = 65535  # bytes; the limit of the length prefix of DNS over TCP
+CLASSIC_UDP_SIZE = 512  # bytes of a UDP message without EDNS0 (RFC 1035, 4.2.1)
+EDNS_SIZE = 1232  # bytes that we send and announce; fits every IPv6 path without fragments (RFC 9715)
 
 QR, AA, TC, RD, RA, AD, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0020, 0x0010
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
@@ -24,13 +23,13 @@ A, NS, CNAME, SOA, PTR, AAAA, SRV, OPT, IXFR, AXFR, ANY = 1, 2, 5, 6, 12, 28, 33
 IN = 1
 
 
-class Malformed(ValueError):
-    """The message breaks its own grammar."""
+class MalformedDns(ValueError):
+    """A DNS message cannot be parsed."""
 
 
 @dataclass(frozen=True, slots=True)
 class Edns:
-    """A query's OPT record (RFC 6891): the UDP size that its sender takes, version, DNSSEC OK bit."""
+    """A query's OPT record (RFC 6891): the UDP size that its sender accepts, the version, and the DNSSEC OK bit."""
 
     size: int
     version: int
@@ -41,7 +40,7 @@ class Edns:
 class Query:
     """A well-formed query with one question.
 
-    `labels` are the question's labels as spelled, without the root; `end` is the offset after the question.
+    `labels` are the question's labels in their original case, without the root. `end` is the offset after the question.
     """
 
     id: int
@@ -54,59 +53,59 @@ class Query:
 
     @property
     def size(self) -> int:
-        """The largest answer that may go to this client by UDP, in octets."""
+        """The largest answer that this client accepts over UDP, in bytes."""
         if self.edns is None:
-            return CLASSIC
-        return max(CLASSIC, min(self.edns.size, EDNS_SIZE))
+            return CLASSIC_UDP_SIZE
+        return max(CLASSIC_UDP_SIZE, min(self.edns.size, EDNS_SIZE))
 
 
 def opcode(flags: int) -> int:
-    """The operation that the header's flag word names; 0 is QUERY."""
+    """Return the opcode in the header's flags. 0 is QUERY."""
     return flags >> 11 & 15
 
 
 def _question(message: bytes) -> tuple[tuple[bytes, ...], int, int, int]:
-    """The first question as (labels, type, class, offset after it)."""
+    """Return the first question as (labels, type, class, offset after it)."""
     labels: list[bytes] = []
-    at = HEADER.size
+    offset = HEADER.size
     while True:
-        if at >= len(message):
-            raise Malformed("the question's name has no end")
-        length = message[at]
-        at += 1
+        if offset >= len(message):
+            raise MalformedDns("the question's name has no end")
+        length = message[offset]
+        offset += 1
         if length == 0:
             break
         if length > 63:
-            raise Malformed("the question's name holds a pointer or an unknown kind of label")
-        label = message[at : at + length]
-        at += length
+            raise MalformedDns("the question's name holds a pointer or an unknown kind of label")
+        label = message[offset : offset + length]
+        offset += length
         labels.append(label)
-        if at - HEADER.size >= 255:
-            raise Malformed("the question's name is longer than 255 octets")
-    if at + 4 > len(message):
-        raise Malformed("the question is cut off")
-    qtype, qclass = struct.unpack_from("!HH", message, at)
-    return tuple(labels), qtype, qclass, at + 4
+        if offset - HEADER.size >= 255:
+            raise MalformedDns("the question's name is longer than 255 octets")
+    if offset + 4 > len(message):
+        raise MalformedDns("the question is cut off")
+    qtype, qclass = struct.unpack_from("!HH", message, offset)
+    return tuple(labels), qtype, qclass, offset + 4
 
 
-def _skip_name(message: bytes, at: int) -> int:
-    """The offset after the name at `at`; a pointer ends a name and is not followed."""
-    while at < len(message):
-        length = message[at]
+def _skip_name(message: bytes, offset: int) -> int:
+    """Return the offset after the name at `offset`. A pointer ends a name, and is not followed."""
+    while offset < len(message):
+        length = message[offset]
         if length == 0:
-            return at + 1
+            return offset + 1
         if length >= 0xC0:
-            return at + 2
+            return offset + 2
         if length > 63:
             break
-        at += 1 + length
-    raise Malformed("a record's name has no end")
+        offset += 1 + length
+    raise MalformedDns("a record's name has no end")
 
 
-class Record(NamedTuple):
-    """Where a record is in its message: its name, its fields after the name, its data and the end of that."""
+class ResourceRecord(NamedTuple):
+    """A record's offsets in its message (name, fixed fields, data, end), and its type, class and TTL."""
 
-    at: int
+    offset: int
     fields: int
     data: int
     end: int
@@ -115,68 +114,68 @@ class Record(NamedTuple):
     ttl: int
 
 
-def records(message: bytes, at: int, count: int) -> Iterator[Record]:
-    """The `count` records that begin at `at`. Raises Malformed where one cannot be read."""
+def records(message: bytes, offset: int, count: int) -> Iterator[ResourceRecord]:
+    """Yield `count` records, starting at `offset`. Raises MalformedDns at one that cannot be read."""
     for _ in range(count):
-        fields = _skip_name(message, at)
+        fields = _skip_name(message, offset)
         data = fields + _FIELDS.size
         if data > len(message):
-            raise Malformed("a record is cut off")
+            raise MalformedDns("a record is cut off")
         rtype, rclass, ttl, rdlength = _FIELDS.unpack_from(message, fields)
         if data + rdlength > len(message):
-            raise Malformed("a record's data is cut off")
-        yield Record(at, fields, data, data + rdlength, rtype, rclass, ttl)
-        at = data + rdlength
+            raise MalformedDns("a record's data is cut off")
+        yield ResourceRecord(offset, fields, data, data + rdlength, rtype, rclass, ttl)
+        offset = data + rdlength
 
 
-def _edns(message: bytes, at: int, count: int, additional: int) -> Edns | None:
-    """The OPT record among the last `additional` of the `count` records that begin at `at`."""
-    found: Edns | None = None
-    for index, record in enumerate(records(message, at, count)):
+def _edns(message: bytes, offset: int, count: int, additional: int) -> Edns | None:
+    """Return the OPT record, which must be among the last `additional` of the `count` records at `offset`."""
+    edns: Edns | None = None
+    for index, record in enumerate(records(message, offset, count)):
         if record.rtype != OPT:
             continue
-        if found is not None or message[record.at] != 0 or index < count - additional:
-            raise Malformed("an OPT record in a place where none may be")
-        found = Edns(record.rclass, record.ttl >> 16 & 0xFF, bool(record.ttl & 0x8000))
-    return found
+        if edns is not None or message[record.offset] != 0 or index < count - additional:
+            raise MalformedDns("an OPT record in a place where none may be")
+        edns = Edns(record.rclass, record.ttl >> 16 & 0xFF, bool(record.ttl & 0x8000))
+    return edns
 
 
 def name(labels: Sequence[bytes]) -> bytes:
-    """A name as it is written, without compression; labels must be such as may be."""
+    """Encode a name without compression. The labels must be valid."""
     return b"".join(bytes((len(label),)) + label for label in labels) + b"\0"
 
 
-def pointer(at: int) -> bytes:
-    """What stands for the rest of a name that begins at `at`, below 16384 (RFC 1035, 4.1.4)."""
-    return (0xC000 | at).to_bytes(2, "big")
+def pointer(offset: int) -> bytes:
+    """Return a compression pointer to `offset`, which must be below 16384 (RFC 1035, 4.1.4)."""
+    return (0xC000 | offset).to_bytes(2, "big")
 
 
 def record(owner: bytes, rtype: int, ttl: int, data: bytes) -> bytes:
-    """A record of class IN; `owner` as it is written."""
+    """Encode a record of class IN. `owner` is an encoded name."""
     return owner + _FIELDS.pack(rtype, IN, ttl, len(data)) + data
 
 
 def opt(dnssec_ok: bool, rcode: int = 0) -> bytes:
-    """An OPT record of ours: version 0, no options; `rcode` whole, of which its upper bits go in here."""
+    """Encode our OPT record: version 0, no options, and the upper bits of the extended `rcode`."""
     return b"\0" + _FIELDS.pack(OPT, EDNS_SIZE, rcode >> 4 << 24 | (0x8000 if dnssec_ok else 0), 0)
 
 
 def parse_query(message: bytes) -> Query:
-    """Read a query. Raises Malformed when it breaks the grammar; one question is the rule (RFC 9619)."""
+    """Parse a query. Raises MalformedDns if it is invalid, or does not have exactly one question (RFC 9619)."""
     if len(message) < HEADER.size:
-        raise Malformed("shorter than a header")
+        raise MalformedDns("shorter than a header")
     ident, flags, questions, answers, authority, additional = HEADER.unpack_from(message)
     if questions != 1:
-        raise Malformed(f"{questions} questions")
+        raise MalformedDns(f"{questions} questions")
     labels, qtype, qclass, end = _question(message)
     edns = _edns(message, end, answers + authority + additional, additional)
     return Query(ident, flags, labels, qtype, qclass, end, edns)
 
 
 def error(message: bytes, rcode: int) -> bytes:
-    """The answer to `message` that says only `rcode`; question and EDNS are repeated where they can be read.
+    """Return an error response with `rcode`, which echoes the question and EDNS if they are readable.
 
-    `message` must hold at least a header.
+    `message` must contain at least a header.
     """
     ident, flags, questions, *_ = HEADER.unpack_from(message)
     question = record = b""
@@ -185,46 +184,46 @@ def error(message: bytes, rcode: int) -> bytes:
             question = message[HEADER.size : _question(message)[3]]
         edns = parse_query(message).edns
         record = b"" if edns is None else opt(edns.dnssec_ok)
-    except Malformed:
+    except MalformedDns:
         pass
     flags = QR | RA | flags & (0x7800 | RD | CD) | rcode
     return HEADER.pack(ident, flags, 1 if question else 0, 0, 0, 1 if record else 0) + question + record
 
 
 def truncated(answer: bytes, size: int = 0) -> bytes:
-    """`answer` with TC set: the client asks again over TCP (RFC 2181, 9).
+    """Return `answer` truncated and with TC set, so that the client retries over TCP (RFC 2181, 9).
 
-    Of its records only the OPT stays, and of the answers those that fit into `size` octets: there are resolvers
-    that ask no more and make do with them (musl before 1.2.4). An answer that cannot be read comes back unchanged.
+    It keeps the OPT record and the answers that fit into `size` bytes, because some resolvers use those and never retry
+    (musl before 1.2.4). An unreadable answer is returned unchanged.
     """
     try:
         ident, flags, questions, answers, *others = HEADER.unpack_from(answer)
         end = _question(answer)[3] if questions == 1 else HEADER.size
         all_records = list(records(answer, end, answers + sum(others)))
-    except (struct.error, Malformed):
+    except (struct.error, MalformedDns):
         return answer
-    opts = [answer[record.at : record.end] for record in all_records if record.rtype == OPT][:1]
-    room = size - sum(map(len, opts))
-    kept = [record.end for record in all_records[:answers] if record.end <= room]
-    head = HEADER.pack(ident, flags | TC, 1 if questions == 1 else 0, len(kept), 0, len(opts))
-    return head + answer[HEADER.size : kept[-1] if kept else end] + b"".join(opts)
+    opts = [answer[record.offset : record.end] for record in all_records if record.rtype == OPT][:1]
+    space = size - sum(map(len, opts))
+    fitting_ends = [record.end for record in all_records[:answers] if record.end <= space]
+    head = HEADER.pack(ident, flags | TC, 1 if questions == 1 else 0, len(fitting_ends), 0, len(opts))
+    return head + answer[HEADER.size : fitting_ends[-1] if fitting_ends else end] + b"".join(opts)
 
 
 def question(message: bytes) -> tuple[tuple[bytes, ...], int]:
-    """The labels and type of the first question. Raises Malformed if it cannot be read."""
+    """Return the labels and type of the first question. Raises MalformedDns if it cannot be read."""
     return _question(message)[:2]
 
 
 def question_end(message: bytes) -> int:
-    """The offset after the first question. Raises Malformed when that cannot be read."""
+    """Return the offset after the first question. Raises MalformedDns if it cannot be read."""
     return _question(message)[3]
 
 
 def answers_query(answer: bytes, query: bytes) -> bool:
-    """Whether `answer` is a response to `query`: id, operation and question agree (RFC 5452, 9.1).
+    """Return whether `answer` responds to `query`: the id, opcode and question match (RFC 5452, 9.1).
 
-    Spelling does not matter (some servers fold case). An error without a question counts when the id agrees:
-    servers that could not read the question answer so.
+    Case is ignored, because some servers fold it. An error without a question matches by its id, because servers that
+    cannot parse the question answer that way.
     """
     if len(answer) < HEADER.size:
         return False
@@ -237,7 +236,7 @@ def answers_query(answer: bytes, query: bytes) -> bool:
     try:
         labels, qtype, qclass, _ = _question(answer)
         asked_labels, asked_qtype, asked_qclass, _ = _question(query)
-    except Malformed:
+    except MalformedDns:
         return False
     same_name = [label.lower() for label in labels] == [label.lower() for label in asked_labels]
     return same_name and (qtype, qclass) == (asked_qtype, asked_qclass)

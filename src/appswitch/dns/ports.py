@@ -1,15 +1,15 @@
-"""Names of services (RFC 6335) and their ports, as SRV queries give them.
+"""Maps the service names (RFC 6335) in SRV queries to ports.
 
-A list of our own and not the host's /etc/services: the answer must be the same on all hosts, and some have no such
-file. It holds what is asked for by SRV, and what is commonly served.
+The list is built in rather than read from /etc/services, because the answer must be the same on all hosts, and some
+lack that file. It has the services that clients look up by SRV, and other common ones.
 """
 
 from __future__ import annotations
 
 import re
 
-#: As registered with IANA, but for `matrix` and `minecraft`, which are asked for though they are not.
-_KNOWN = {
+#: As registered with IANA, except for `matrix` and `minecraft`, which are unregistered but in use.
+_PORTS = {
     "afs3-vlserver": 7003,
     "amqp": 5672,
     "amqps": 5671,
@@ -85,8 +85,8 @@ _KNOWN = {
 
 
 def port_of(label: str) -> int | None:
-    """The port that an SRV name's first label (`_http`, `_8080`; lower case) means; None when it means none."""
+    """Return the port for the lower-case first label of an SRV name (`_http`, `_8080`), or None if it is unknown."""
     if re.fullmatch(r"_[1-9][0-9]{0,4}", label):
         port = int(label[1:])
         return port if port <= 65535 else None
-    return _KNOWN.get(label[1:]) if label.startswith("_") else None
+    return _PORTS.get(label[1:]) if label.startswith("_") else None

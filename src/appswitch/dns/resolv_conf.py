@@ -1,4 +1,4 @@
-"""The host's resolv.conf(5): what it says to this switch, and what programs are to see in its place."""
+"""Reads the host's resolv.conf(5), and composes the one that programs see in its place."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ import socket
 from dataclasses import dataclass
 from typing import Any
 
-HOST = "/etc/resolv.conf"
-MOST = 3  # servers that are asked: MAXNS of <resolv.h>
+HOST_PATH = "/etc/resolv.conf"
+MAX_SERVERS = 3  # MAXNS of <resolv.h>
 
 Server = tuple[int, tuple[Any, ...]]
 """An address family and a socket address of that family."""
@@ -17,7 +17,7 @@ Server = tuple[int, tuple[Any, ...]]
 
 @dataclass(frozen=True, slots=True)
 class ResolvConf:
-    """One file's contents. `timeout`: seconds; `options`: its lines of options as they are."""
+    """The contents of a resolv.conf. `timeout` is in seconds, and `options` has the option lines verbatim."""
 
     servers: tuple[Server, ...]
     search: tuple[str, ...] | None
@@ -29,9 +29,9 @@ class ResolvConf:
 
 
 def parse_server(text: str) -> Server:
-    """`192.0.2.1`, `192.0.2.1:5353`, `2001:db8::1`, `[2001:db8::1]:5353`, `fe80::1%eth0`; no port means 53.
+    """Parse `192.0.2.1`, `192.0.2.1:5353`, `2001:db8::1`, `[2001:db8::1]:5353` or `fe80::1%eth0`.
 
-    Raises ValueError when the text is no numeric address.
+    The default port is 53. Raises ValueError if the text is not a numeric address.
     """
     parts = re.fullmatch(r"\[(?P<six>[^]]+)\](:(?P<port6>\d+))?|(?P<four>[^:]+):(?P<port4>\d+)|(?P<bare>.+)", text)
     if parts is None:
@@ -41,58 +41,58 @@ def parse_server(text: str) -> Server:
     try:
         if port > 65535:
             raise OverflowError("no such port")
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
+        resolved = socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM, flags=socket.AI_NUMERICHOST)
     except (OSError, OverflowError, UnicodeError):
         raise ValueError(f"{text!r} is not a DNS server's address: write it as 192.0.2.1 or 192.0.2.1:53") from None
-    return int(found[0][0]), found[0][4]
+    return int(resolved[0][0]), resolved[0][4]
 
 
 def parse(text: str) -> ResolvConf:
-    """Read a file as the C library does; without a usable server it names this host's own."""
+    """Parse a resolv.conf as the C library does. Without a usable server, the default is 127.0.0.1."""
     servers: list[Server] = []
     search: tuple[str, ...] | None = None
     options: list[str] = []
     for line in text.splitlines():
-        words = line.split()
-        if len(words) < 2:
+        fields = line.split()
+        if len(fields) < 2:
             continue
-        if words[0] == "nameserver" and len(servers) < MOST:
+        if fields[0] == "nameserver" and len(servers) < MAX_SERVERS:
             try:
-                servers.append(parse_server(words[1]))
+                servers.append(parse_server(fields[1]))
             except ValueError:
                 continue
-        elif words[0] == "search":  # of this and the next the last instance counts
-            search = tuple(words[1:])
-        elif words[0] == "domain":
-            search = (words[1],)
-        elif words[0] == "options":
-            options.append(" ".join(words))
-    said = [word for line in options for word in line.split()[1:]]
+        elif fields[0] == "search":  # the last `search` or `domain` line wins
+            search = tuple(fields[1:])
+        elif fields[0] == "domain":
+            search = (fields[1],)
+        elif fields[0] == "options":
+            options.append(" ".join(fields))
+    settings = [setting for line in options for setting in line.split()[1:]]
     return ResolvConf(
         tuple(servers) or (parse_server("127.0.0.1"),),
         search,
         tuple(options),
-        timeout=_number("timeout", said, 5, 30),
-        attempts=_number("attempts", said, 2, 5),
-        rotate="rotate" in said,
-        over_tcp="use-vc" in said,
+        timeout=_number("timeout", settings, 5, 30),
+        attempts=_number("attempts", settings, 2, 5),
+        rotate="rotate" in settings,
+        over_tcp="use-vc" in settings,
     )
 
 
-def _number(name: str, said: list[str], usual: int, most: int) -> int:
-    """The last `name:n` among the options, within bounds."""
-    for word in reversed(said):
-        found = re.fullmatch(rf"{name}:(\d+)", word)
-        if found:
-            return max(1, min(int(found[1]), most))
-    return usual
+def _number(name: str, settings: list[str], default: int, maximum: int) -> int:
+    """Return the value of the last `name:n` option, clamped to 1 to `maximum`."""
+    for setting in reversed(settings):
+        option = re.fullmatch(rf"{name}:(\d+)", setting)
+        if option:
+            return max(1, min(int(option[1]), maximum))
+    return default
 
 
 def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> str:
-    """What programs see: our resolver, our domain before the host's, its options as they are.
+    """Return the resolv.conf for programs: our name server, our domain before the host's, and the host's options.
 
-    Where the host names no domain the C library takes that of its `hostname`; so does this, since naming ours would
-    make it forget the other.
+    If the host has no search domain, the C library uses that of `hostname`. It is listed explicitly here, because our
+    `search` line disables that fallback.
     """
     search = host.search
     if search is None:
@@ -101,32 +101,32 @@ def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> st
     return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"
 
 
-class Followed:
-    """A file that is read again when it has changed. One that is missing for a moment says what it said before."""
+class ResolvConfWatcher:
+    """A resolv.conf that is reread when it changes. While the file is missing, its last contents apply."""
 
-    def __init__(self, path: str = HOST) -> None:
+    def __init__(self, path: str = HOST_PATH) -> None:
         self._path = path
         self._version: tuple[int, int, int, int] | None = None
-        self._read = parse("")
+        self._contents = parse("")
 
-    def now(self) -> ResolvConf:
-        """What it says; the same object until it changes."""
+    def current(self) -> ResolvConf:
+        """Return the current contents. It is the same object until the file changes."""
         try:
-            found = os.stat(self._path)
-            version = (found.st_dev, found.st_ino, found.st_mtime_ns, found.st_size)
+            status = os.stat(self._path)
+            version = (status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size)
             if version != self._version:
                 with open(self._path, encoding="utf-8", errors="replace") as file:
-                    self._read = parse(file.read())
+                    self._contents = parse(file.read())
                 self._version = version
         except OSError:
             pass
-        return self._read
+        return self._contents
 
 
-def write_over(path: str, text: str) -> None:
-    """Give the file, which programs have bound over their own, new contents in one write.
+def overwrite(path: str, text: str) -> None:
+    """Replace the file's contents in place and in one write, because programs have it bind-mounted.
 
-    It never gets shorter, for a reader would find the end of the old text after the new one: empty lines fill the rest.
+    The file never shrinks, or a reader could see the end of the old text after the new. Empty lines pad it instead.
     """
     data = text.encode()
     fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o644)

@@ -1,7 +1,7 @@
-"""Questions as the host's resolvers are asked, and their answers as clients get them, at once or later from the cache.
+"""Converts a client's DNS query for an upstream server, and the server's answer, fresh or cached, for a client.
 
-What belongs to one hop stays there: the id, the spelling of the question, and EDNS (RFC 6891, 6.2.6), of which
-options are neither sent on nor kept for others.
+The id, the question's letter case and EDNS (RFC 6891, 6.2.6) belong to one hop. EDNS options are neither forwarded nor
+cached for other clients.
 """
 
 from __future__ import annotations
@@ -11,74 +11,75 @@ from dataclasses import dataclass
 
 from appswitch.dns import message as m
 
-LONGEST = 60  # seconds for which an answer is kept at most: the host's own resolver keeps it as long as it may
-_NEVER = 0x80000000  # a TTL from here on counts as none (RFC 2181, 8)
+MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver caches it for its full TTL
+_INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
 
 
 def key_of(query: m.Query, raw: bytes) -> Hashable:
-    """What two queries have in common that may have one answer: name, type, class, and what bears on the contents."""
+    """Return the cache key of a query: its name, type, class, and the flags that affect the answer."""
     edns = None if query.edns is None else query.edns.dnssec_ok
-    name = raw[m.HEADER.size : query.end - 4].lower()  # of lengths, at most 63, it leaves every octet as it is
+    name = raw[m.HEADER.size : query.end - 4].lower()  # length bytes are at most 63, so lower() leaves them alone
     return name, raw[query.end - 4 : query.end], query.flags & (m.RD | m.AD | m.CD), edns
 
 
 def question(query: m.Query, raw: bytes, ident: int) -> bytes:
-    """The message by which an upstream is asked what the client asked by `raw`."""
+    """Return the query to send upstream for the client's query, whose bytes are `raw`."""
     extra = b"" if query.edns is None else m.opt(query.edns.dnssec_ok)
     header = m.HEADER.pack(ident, query.flags & (m.RD | m.AD | m.CD), 1, 0, 0, 1 if extra else 0)
     return header + raw[m.HEADER.size : query.end] + extra
 
 
 @dataclass(frozen=True, slots=True)
-class Answer:
-    """An upstream's answer: its message, where its TTLs are, and the seconds for which it may be kept (0: not)."""
+class UpstreamAnswer:
+    """An upstream's answer: its message, the offsets of its TTLs, and the seconds for which it may be cached."""
 
     message: bytes
-    ttls: tuple[int, ...]
+    ttl_offsets: tuple[int, ...]
     lifetime: int
 
     @property
     def rcode(self) -> int:
-        """The lower four bits of it; the upper ones of EDNS belong to errors that are passed on as they are."""
+        """The lower four bits of the response code. Errors with EDNS's upper bits are passed through unchanged."""
         return self.message[3] & 15
 
     @property
     def truncated(self) -> bool:
-        """Whether there is more, over TCP."""
+        """Whether TC is set, so that the full answer needs TCP."""
         return bool(self.message[2] & m.TC >> 8)
 
-    def to(self, query: m.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
-        """The message for a client that asked by `raw`; `age`: seconds that this was kept, if it was.
+    def for_client(self, query: m.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
+        """Return the response to a client's query `raw`. `age` is the seconds spent in the cache, if it came from
+        there.
 
-        The question's letters come back as the client spelled them, and with them, by compression, owners' names.
+        The question gets the client's letter case, and so do the owner names that point to it.
         """
-        whole = bytearray(self.message)
-        whole[:2] = raw[:2]
-        if whole[4:6] == b"\0\1":
-            whole[m.HEADER.size : query.end] = raw[m.HEADER.size : query.end]
+        response = bytearray(self.message)
+        response[:2] = raw[:2]
+        if response[4:6] == b"\0\1":
+            response[m.HEADER.size : query.end] = raw[m.HEADER.size : query.end]
         if age is not None:
-            whole[2] &= ~(m.AA >> 8)  # not the authority's own word any more (RFC 1035, 4.1.1)
-            for at in self.ttls:
-                left = max(0, int.from_bytes(whole[at : at + 4], "big") - age)
-                whole[at : at + 4] = left.to_bytes(4, "big")
-        message = bytes(whole)
-        size = m.LIMIT if over_tcp else query.size
+            response[2] &= ~(m.AA >> 8)  # a cached answer is not authoritative (RFC 1035, 4.1.1)
+            for offset in self.ttl_offsets:
+                remaining = max(0, int.from_bytes(response[offset : offset + 4], "big") - age)
+                response[offset : offset + 4] = remaining.to_bytes(4, "big")
+        message = bytes(response)
+        size = m.MAX_SIZE if over_tcp else query.size
         return message if len(message) <= size else m.truncated(message, size)
 
 
-def read(message: bytes) -> Answer:
-    """An answer that is known to be one to our question. Raises Malformed when its records cannot be read."""
+def read(message: bytes) -> UpstreamAnswer:
+    """Parse an answer that is known to match our query. Raises MalformedDns if its records cannot be read."""
     _, flags, questions, answers, authority, additional = m.HEADER.unpack_from(message)
     if questions != 1:
-        return Answer(message[: m.HEADER.size - 8] + bytes(8), (), 0)
+        return UpstreamAnswer(message[: m.HEADER.size - 8] + bytes(8), (), 0)
     end = m.question_end(message)
-    wanted = int.from_bytes(message[end - 4 : end - 2], "big")
+    qtype = int.from_bytes(message[end - 4 : end - 2], "big")
     patched = bytearray(message)
-    ttls: list[int] = []
-    lifetime = LONGEST
+    ttl_offsets: list[int] = []
+    lifetime = MAX_LIFETIME
     rcode = flags & 15
-    found = False  # what was asked for is there
-    denied = False  # or an SOA that says for how long it is not (RFC 2308, 5)
+    has_answer = False  # it has a record of the requested type
+    has_soa = False  # it has an SOA, which gives the TTL of a negative answer (RFC 2308, 5)
     last = end
     for index, record in enumerate(m.records(message, end, answers + authority + additional)):
         last = record.end
@@ -86,15 +87,15 @@ def read(message: bytes) -> Answer:
             patched[record.fields + 2 : record.fields + 4] = m.EDNS_SIZE.to_bytes(2, "big")
             rcode |= record.ttl >> 24 << 4
             continue
-        ttls.append(record.fields + 4)
-        lifetime = min(lifetime, record.ttl if record.ttl < _NEVER else 0)
+        ttl_offsets.append(record.fields + 4)
+        lifetime = min(lifetime, record.ttl if record.ttl < _INVALID_TTL else 0)
         if index < answers:
-            found = found or wanted in (record.rtype, m.ANY)
+            has_answer = has_answer or qtype in (record.rtype, m.ANY)
         elif index < answers + authority and record.rtype == m.SOA and record.end - record.data >= 22:
-            denied = True
+            has_soa = True
             minimum = int.from_bytes(message[record.end - 4 : record.end], "big")
-            lifetime = min(lifetime, minimum if minimum < _NEVER else 0)
-    certain = (rcode == m.NOERROR and found) or (rcode in (m.NOERROR, m.NXDOMAIN) and denied)
-    if flags & m.TC or not certain:
+            lifetime = min(lifetime, minimum if minimum < _INVALID_TTL else 0)
+    is_cacheable = (rcode == m.NOERROR and has_answer) or (rcode in (m.NOERROR, m.NXDOMAIN) and has_soa)
+    if flags & m.TC or not is_cacheable:
         lifetime = 0
-    return Answer(bytes(patched[:last]), tuple(ttls), lifetime)
+    return UpstreamAnswer(bytes(patched[:last]), tuple(ttl_offsets), lifetime)

@@ -31,9 +31,9 @@ from appswitch.model.service import TCP, PeerEndpoint
 from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.header_reader import Inbound
-from appswitch.peer.replay_windows import LastingWindows
+from appswitch.peer.replay_windows import PersistentWindows
 from appswitch.peer.source_check import check_source
-from appswitch.peer.tcp import is_established, is_under_way, reset
+from appswitch.peer.tcp import is_connecting, is_established, reset
 
 #: For how many seconds a destination counts as reachable after a successful connect, and how many are cached.
 REACHABLE_TTL, _MAX_REACHABLE = 10.0, 10_000
@@ -58,7 +58,7 @@ class Egress:
         self.endpoint: PeerEndpoint | None = None
         self._key = ""
         self._listener: socket.socket | None = None
-        self._windows: LastingWindows | None = None
+        self._windows: PersistentWindows | None = None
         self._acceptor: Acceptor | None = None
         #: Maps each destination to the time until which it counts as reachable. Used for hurried clients.
         self._reachable_until: dict[_Address, float] = {}
@@ -82,13 +82,13 @@ class Egress:
     def _open(self, key: str) -> None:
         """Take over the previous gateway process's listener and anti-replay windows, or create new ones."""
         if inherited := self._stored.inherited.pop(key, None):
-            self._listener, self._windows = socket.socket(fileno=inherited[0]), LastingWindows(inherited[1])
+            self._listener, self._windows = socket.socket(fileno=inherited[0]), PersistentWindows(inherited[1])
         elif opened := listening.listen(self._context.hosts.node, socket.AF_INET):
-            self._listener, self._windows = opened[0], LastingWindows.begin(os.urandom(EPOCH_SIZE))
+            self._listener, self._windows = opened[0], PersistentWindows.create(os.urandom(EPOCH_SIZE))
             self._stored.store(key, [self._listener.fileno(), self._windows.fd])
         else:
             return
-        self._windows.let_go()
+        self._windows.close_fd()
         self._start_accepting(key, self._listener)
 
     def _start_accepting(self, key: str, listener: socket.socket) -> None:
@@ -114,9 +114,9 @@ class Egress:
 
         self._windows = windows.copy()
         self._stored.store(key, [opened[0].fileno(), self._windows.fd])
-        self._windows.let_go()
+        self._windows.close_fd()
         self._start_accepting(key, opened[0])
-        self._context.loop.call_later(listening.OVERLAP, close)
+        self._context.loop.call_later(listening.TUNNEL_OVERLAP, close)
 
     def _stop_accepting(self) -> None:
         if self._acceptor is not None:
@@ -198,7 +198,7 @@ class _OutboundConnect:
         code = self._server.connect_ex(address)
         if code != errno.EINPROGRESS:
             self._finish(code)
-        elif not is_under_way(self._server):
+        elif not is_connecting(self._server):
             self._check_progress(0)
         else:
             _reply(self._client, egress.ACKNOWLEDGED)
@@ -220,7 +220,7 @@ class _OutboundConnect:
         self._timer = loop.call_later(LAST_TIMEOUT, lambda: self._finish(errno.ETIMEDOUT))
 
     def _check_progress(self, _events: int) -> None:
-        if not is_under_way(self._server):
+        if not is_connecting(self._server):
             self._finish(self._server.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
     def _stop_waiting(self) -> None:

@@ -126,7 +126,7 @@ class EgressDatagrams:
         """Forward a well-formed DNS query to the upstream resolvers, and send the answer back."""
         try:
             message.parse_query(datagram.payload)
-        except message.Malformed:
+        except message.MalformedDns:
             return
         self._forwarder.submit(
             datagram.payload, datagram.sender, True, lambda answer: self._relays.send(reply_path, answer)

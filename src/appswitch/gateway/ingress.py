@@ -167,7 +167,7 @@ class _IngressDialer(Dialer):
         with closing(carrier):
             if row.uid != os.geteuid():
                 os.fchown(self._sock.fileno(), row.uid, -1)
-            tcp.reset_when_lost(self._sock)
+            tcp.reset_on_close(self._sock)
             note = handoff.Note(INGRESS, *self._client, server_address(row, self._client[0]), row.port)
             handoff.send(carrier, self._sock.fileno(), note)
         self._sock.close()

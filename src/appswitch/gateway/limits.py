@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import NamedTuple
 
-from appswitch.dns.inquiries import LIMIT as MAX_QUERIES
+from appswitch.dns.inquiries import MAX_WAITING as MAX_QUERIES
 from appswitch.gateway.splice import MAX_PIPES
 from appswitch.model.gateway import GatewaySettings
 from appswitch.peer.header_reader import MAX_WAITING

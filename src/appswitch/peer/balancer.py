@@ -1,4 +1,7 @@
-"""What a process remembers for model.balance: whose turn it is, and how many connections are open."""
+"""One process's state for load balancing: the round-robin position of each service, and the open connections.
+
+The decision itself is in model/routing/balance.py.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from appswitch.peer.open_connections import OpenConnections
 
 
 class Balancer:
-    """Ask for the order in which a connection tries the instances; `count` that order when it does."""
+    """Orders a service's instances for a connection. Call `count` with that order when the connection is made."""
 
     def __init__(self, hosts: Hosts, connections: OpenConnections, *, prefer_local: bool = True) -> None:
         self._hosts, self._connections, self._prefer_local = hosts, connections, prefer_local
@@ -22,13 +25,14 @@ class Balancer:
         self._random = Random()
 
     def order_for(self, rows: Sequence[Service], client: bytes, program: int = 0) -> Sequence[Service]:
-        """For a client with this address."""
+        """Return the instances in the order in which the client with this virtual IP should try them."""
         turn = self.turns.get((rows[0].vip, rows[0].port), 0) if rows else 0
-        connections = partial(self._connections.to, program)
+        connections = partial(self._connections.count_to, program)
         silent = self._hosts.silent()
         return balance.order(rows, turn, self._random, silent, client, connections, prefer_local=self._prefer_local)
 
     def count(self, ordered: Sequence[Service]) -> None:
+        """Advance the service's round-robin position, and count a connection to the first instance."""
         if len(ordered) > 1:
             service = ordered[0].vip, ordered[0].port
             self.turns[service] = self.turns.get(service, 0) + 1

@@ -34,7 +34,9 @@ class State(Enum):
 
 
 class Dialer(ABC):
-    """`hosts` learns how instances on other hosts fare, so that later connections try the failed ones last."""
+    """The failover state machine. `hosts` learns of remote failures, so that later connections try those instances
+    last.
+    """
 
     #: The current candidate, once one has been tried.
     row: Service
@@ -59,7 +61,7 @@ class Dialer(ABC):
         self._extended_to = 0.0
 
     def _is_eligible(self, row: Service) -> bool:
-        """False skips a candidate without counting a failure."""
+        """Return False to skip a candidate without counting a failure."""
         return True
 
     @abstractmethod
@@ -121,7 +123,7 @@ class Dialer(ABC):
             self.recorder(self.row, code)
 
     def mark_recorded(self, code: int) -> None:
-        """Somebody else has reported this outcome of the current attempt."""
+        """Note that the caller has already reported this outcome of the current attempt."""
         self._recorded = code
 
     def _begin(self, row: Service) -> None:

@@ -1,8 +1,8 @@
-"""Failover between egress gateways, on top of `dialer`. No sockets and no timers here either.
+"""Failover between egress gateways, which connect programs to the outside. Like dialer.py, it has no sockets or timers.
 
-A gateway with a dead uplink and a silent destination look alike: the gateway acknowledges the request, and then
-nothing comes. So such gateways are tried again in rounds, each twice as long as the one before, and they count as
-failed only if another one reaches the destination at its first try.
+A gateway with a dead uplink looks the same as a silent destination: the gateway acknowledges the request, and then
+nothing comes. Such gateways are therefore retried in rounds, each twice as long as the last. They count as failed only
+if another gateway reaches the destination at its first try.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from appswitch.peer.dialer import CONNECT_TIMEOUT, LAST_TIMEOUT, Dialer
 from appswitch.peer.egress_gateways import THIS_HOST
 from appswitch.peer.hosts import Hosts
 
-#: Seconds for a destination. Linux gives up after 127 s by default (tcp_syn_retries).
+#: Seconds to wait for a destination. Linux gives up after 127 s by default (tcp_syn_retries).
 DESTINATION_TIMEOUT = 150.0
 #: Seconds after which a lost SYN is sent again (RFC 6298, 2.1).
 _SYN_RETRY = 1.0
@@ -32,23 +32,25 @@ class Declined(OSError):
 
 
 class GatewayDialer(Dialer):
-    """CONNECTED means that a gateway has sent its final `reply`, which may be the destination's refusal."""
+    """A dialer for gateways. CONNECTED means that one has sent its final `reply`, which may be the destination's
+    refusal.
+    """
 
     reply: egress.GatewayReply
 
     def __init__(self, hosts: Hosts, rows: Iterable[Service], clock: Callable[[], float] = time.monotonic) -> None:
         super().__init__(hosts, rows, LAST_TIMEOUT, clock)
-        #: After FAILED: the errno for the program, and the cause in words.
+        #: After FAILED: the errno for the program, and a message about the cause.
         self.program_error, self.failure = errno.ENETUNREACH, NO_EGRESS_GATEWAY
-        #: After CONNECTED: whether the program is to use this gateway from now on.
-        self.is_new_home = False
+        #: After CONNECTED: whether the program should use this gateway from now on.
+        self.should_keep_gateway = False
         self._give_up_at = clock() + DESTINATION_TIMEOUT
         self._acknowledged_at: float | None = None
         self._suspects: list[Service] = []
         self._overloaded = False
 
-    def replied(self, reply: egress.GatewayReply) -> bool:
-        """Whether this reply of the current gateway is final. Raises Declined to fail over."""
+    def on_reply(self, reply: egress.GatewayReply) -> bool:
+        """Handle a reply of the current gateway, and return whether it is final. Raises Declined to fail over."""
         now = self._clock()
         if reply.code == egress.ACKNOWLEDGED:
             self._acknowledged_at = now
@@ -62,7 +64,7 @@ class GatewayDialer(Dialer):
         conclusive = answered and self.row not in self._suspects
         for row in self._suspects if conclusive else ():
             self._hosts.failed(row, errno.EHOSTUNREACH, now)
-        self.is_new_home = not self._overloaded and (conclusive or not self._suspects)
+        self.should_keep_gateway = not self._overloaded and (conclusive or not self._suspects)
         return True
 
     def _begin(self, row: Service) -> None:

@@ -1,8 +1,8 @@
-"""Bringing one end of a connection to the server's listener.
+"""Hands the server's socket of a new connection (its "end") to the server program's listener.
 
-A connection is made by the client's worker, whole. It connects to the Unix listener that stands for the server's: a
-short-lived "carrier" that brings the server's end, with a note of who calls. So it waits in the kernel's own accept
-queue, wakes the server as a TCP connection would, and outlives any worker.
+The client's worker creates both ends. A program's listener is really a Unix socket, and the worker makes a short-lived
+"carrier" connection to it, which passes the server's end and a note with the addresses. The connection thus waits in
+the kernel's own accept queue, wakes the server as a TCP connection would, and survives a worker's death.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ from appswitch.table.ends import TCP
 
 log = logging.getLogger("appswitch.worker")
 
-#: So much may be written before the other side reads, as on a TCP loopback connection, which takes 4 MB.
+#: The bytes that can be written before the peer reads. A TCP loopback connection buffers 4 MB too.
 SEND_BUFFER = 4 << 20
 _NOTE = struct.Struct("!B16sH16sHQ")
 _ANCILLARY = socket.CMSG_SPACE(4)
 _CREDENTIALS = struct.Struct("iII")
-ARRIVAL_MS = 20  # what another worker needs between two system calls, unless it is held up
-# plain numbers: operations on the enumerations of `socket` cost microseconds
-_AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
-_PEEK, _CUT_SHORT = int(socket.MSG_PEEK), int(socket.MSG_CTRUNC)
+ARRIVAL_MS = 20  # enough for another worker to get from connect() to sendmsg(), unless it is delayed
+# These are plain ints, because operations on the enums of `socket` cost microseconds.
+_NO_WAIT = int(socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
+_PEEK, _CONTROL_TRUNCATED = int(socket.MSG_PEEK), int(socket.MSG_CTRUNC)
 _UNIX, _CARRIER = int(socket.AF_UNIX), int(socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-_count = bytearray(4)  # an int
+_unread_count = bytearray(4)  # the C int that FIONREAD fills
 _polls: dict[int, select.poll] = {}
 
 
 class Note(NamedTuple):
-    """What the server's side must know of an end: its kind (ends.UNIX, TCP) and the two virtual addresses.
+    """The message on a carrier: the end's kind (ends.UNIX or TCP), and the two virtual addresses.
 
-    `word`: not 0 where a byte of ours lies in a Unix end, to be read when it is accepted (`reset_unless_accepted`).
+    `marker` is nonzero if a Unix end holds a byte of ours to discard on accept (see `reset_unless_accepted`).
     """
 
     kind: int
@@ -53,15 +53,15 @@ class Note(NamedTuple):
     client_port: int
     server: bytes
     server_port: int
-    word: int = 0
+    marker: int = 0
 
 
 @dataclass(frozen=True, slots=True)
 class Buffers:
-    """How this process can give a Unix pair the room that TCP gives. `option` is SO_SNDBUF or SO_SNDBUFFORCE.
+    """How this process gives a Unix socket pair buffers as large as TCP's. `option` is SO_SNDBUF or SO_SNDBUFFORCE.
 
-    `enough`: a program that writes before it reads fares as on TCP; where net.core.wmem_max forbids that, TCP
-    is used.
+    `enough` is whether it reaches that size; if net.core.wmem_max prevents it, TCP is used instead. `pass_rights` is
+    whether SO_PASSRIGHTS is available.
     """
 
     option: int
@@ -70,6 +70,7 @@ class Buffers:
 
     @classmethod
     def probe(cls) -> Buffers:
+        """Find out what the kernel allows this process."""
         with socket.socket(socket.AF_UNIX) as sock:
             option = SO_SNDBUFFORCE
             try:
@@ -88,19 +89,19 @@ class Buffers:
     def apply(self, sock: _socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, self.option, SEND_BUFFER)
         if self.pass_rights:
-            sock.setsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS, 0)  # TCP carries no descriptors either
+            sock.setsockopt(socket.SOL_SOCKET, SO_PASSRIGHTS, 0)  # TCP cannot pass descriptors either
 
 
 class Peers:
-    """The processes of this switch, from the ring of pids that the supervisor keeps."""
+    """Recognizes the processes of this switch, by the file of pids that the supervisor maintains."""
 
     def __init__(self, path: str) -> None:
         self._path = path
         self._uid = os.geteuid()
         self._pids: set[int] = {os.getpid()}
 
-    def ours(self, carrier: _socket.socket) -> bool:
-        """Was this connection made by a process of the switch (SO_PEERCRED)?"""
+    def is_ours(self, carrier: _socket.socket) -> bool:
+        """Return whether a process of the switch made this connection (SO_PEERCRED)."""
         raw: bytes = carrier.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
         pid, uid, _ = _CREDENTIALS.unpack(raw)
         if uid != self._uid:
@@ -120,9 +121,10 @@ class Peers:
 
 
 def open_carrier(listener: str) -> _socket.socket:
-    """A place in the listener's accept queue, as a non-blocking socket.
+    """Connect a non-blocking carrier to a listener, which takes a slot in its accept queue.
 
-    ConnectionRefusedError: it is closed (or FileNotFoundError). BlockingIOError: its queue is full.
+    Raises ConnectionRefusedError or FileNotFoundError if the listener is closed, and BlockingIOError if its queue is
+    full.
     """
     carrier = _socket.socket(_UNIX, _CARRIER, 0)
     try:
@@ -134,27 +136,28 @@ def open_carrier(listener: str) -> _socket.socket:
 
 
 def reset_unless_accepted(client: _socket.socket, note: Note) -> Note:
-    """Have the client see a reset, as natively, should the listener be closed with the other end of this in its queue:
-    what is closed with something unread gives one. Returns the note to send.
+    """Make the client see a reset, as with TCP, if the listener is closed before it accepts. Return the note to send.
+
+    This sends a marker byte, because closing a Unix socket with unread data resets its peer.
     """
     client.send(b"\0")
-    return note._replace(word=1)
+    return note._replace(marker=1)
 
 
 def send(carrier: _socket.socket, end: int, note: Note) -> None:
-    """Put another end on its way and let the carrier go."""
+    """Send the server's end and the note on the carrier, and close the carrier."""
     if note.kind == TCP:
-        # until it is accepted, closing its listener resets it: as natively
+        # Until it is accepted, closing the listener must reset the connection, as it does natively.
         view(end).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
     carrier.sendmsg([_NOTE.pack(*note)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
     carrier.close()
 
 
 class Receiver:
-    """What comes out of the listeners' queues."""
+    """Takes the server's ends out of the carriers that are accepted from listeners."""
 
     def __init__(self, peers: Peers, buffers: Buffers, counters: Counters, postpone: Callable[[int], None]) -> None:
-        """`postpone` is given carriers whose note has not come yet, to receive them again when it has."""
+        """`postpone` is called with a carrier whose note has not arrived yet, and must retry `receive` when it has."""
         self._peers, self._postpone = peers, postpone
         self._buffers = buffers
         self._counters = counters
@@ -162,30 +165,31 @@ class Receiver:
         self.late_carriers: dict[int, str] = {}
 
     def receive(self, fd: int) -> tuple[int, Note] | None:
-        """The end that has arrived by a carrier accepted as `fd`, which is closed unless it is the end itself.
+        """Return the end and the note from the accepted carrier `fd`. That is closed, unless postponed or itself the
+        end.
 
-        None when nothing came, or from a stranger.
+        Returns None if nothing has arrived, or if the sender is not a process of the switch.
         """
         carrier = view(fd)
         end = -1
         try:
-            if not self._peers.ours(carrier):
+            if not self._peers.is_ours(carrier):
                 self._refuse("a process outside the switch connected to a listener's Unix socket; closed")
                 return None
             try:
-                found = _read_note(carrier)
+                received = _read_note(carrier)
             except BlockingIOError:
                 end = fd
                 self._postpone(fd)
                 return None
-            if found is None:
+            if received is None:
                 return None
-            note, other = found
-            if other >= 0:
-                end = other
-                if note.word:
-                    view(end).recv(1, _AT_ONCE)
-                    note = note._replace(word=0)
+            note, passed_fd = received
+            if passed_fd >= 0:
+                end = passed_fd
+                if note.marker:
+                    view(end).recv(1, _NO_WAIT)
+                    note = note._replace(marker=0)
             elif self.is_connection(fd):
                 end = fd
             return (end, note) if end >= 0 else None
@@ -194,46 +198,50 @@ class Receiver:
                 os.close(fd)
 
     def is_connection(self, fd: int) -> bool:
-        """Version 0.1.0 sends a note and no end: its carrier is the connection. Make it ready; False if it is unfit."""
+        """Prepare a carrier of version 0.1.0, which sends no end because it is the connection. Return False if
+        unusable.
+        """
         carrier = view(fd)
         self._buffers.apply(carrier)
-        if self._buffers.pass_rights and _brings_descriptors(carrier):
+        if self._buffers.pass_rights and _has_queued_descriptors(carrier):
             self._refuse("a program sent descriptors over a connection that nobody had accepted yet; closed")
             return False
         return True
 
-    def _refuse(self, why: str) -> None:
+    def _refuse(self, message: str) -> None:
         self._counters.add("strangers")
-        log.warning(why)
+        log.warning(message)
 
 
 def _read_note(carrier: _socket.socket) -> tuple[Note, int] | None:
-    """The note at the head of a carrier, and the descriptor that came with it or -1. BlockingIOError: none yet."""
+    """Return a carrier's note and the passed descriptor (or -1), or None at EOF. Raises BlockingIOError if it is
+    late.
+    """
     try:
-        data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _AT_ONCE)
+        data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _NO_WAIT)
     except BlockingIOError:
-        # another worker is between its connect and its send: quick as a rule, or dead (EOF)
+        # Another worker is between its connect and its send. That is usually brief; if it has died, we get EOF.
         wait_readable(carrier.fileno(), ARRIVAL_MS)
-        data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _AT_ONCE)
+        data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _NO_WAIT)
     if len(data) != _NOTE.size:
         return None
     return Note(*_NOTE.unpack(data)), int.from_bytes(ancillary[0][2][:4], "little") if ancillary else -1
 
 
-def _brings_descriptors(sock: _socket.socket) -> bool:
-    """Has the other side sent descriptors before it was forbidden to?"""
-    fcntl.ioctl(sock.fileno(), termios.FIONREAD, _count)
-    waiting = int.from_bytes(_count, "little")
+def _has_queued_descriptors(sock: _socket.socket) -> bool:
+    """Return whether the peer sent descriptors before SO_PASSRIGHTS was turned off."""
+    fcntl.ioctl(sock.fileno(), termios.FIONREAD, _unread_count)
+    waiting = int.from_bytes(_unread_count, "little")
     if not waiting:
         return False
-    _, ancillary, flags, _ = sock.recvmsg(waiting, _ANCILLARY, _AT_ONCE | _PEEK)
+    _, ancillary, flags, _ = sock.recvmsg(waiting, _ANCILLARY, _NO_WAIT | _PEEK)
     for _, _, data in ancillary:
         os.close(int.from_bytes(data[:4], "little"))
-    return bool(ancillary) or bool(flags & _CUT_SHORT)
+    return bool(ancillary) or bool(flags & _CONTROL_TRUNCATED)
 
 
 def wait_readable(fd: int, timeout_ms: int) -> int:
-    """The poll events of a descriptor once it is readable or hung up; 0 after the time."""
+    """Wait until a descriptor is readable or hung up. Return its poll events, or 0 after the timeout."""
     poll = _polls.get(fd)
     if poll is None:
         poll = _polls[fd] = select.poll()
@@ -243,9 +251,9 @@ def wait_readable(fd: int, timeout_ms: int) -> int:
 
 
 def poll_now(fd: int) -> int:
-    """The poll events of a descriptor, as of now."""
+    """Return a descriptor's poll events without waiting."""
     return wait_readable(fd, 0)
 
 
-#: What poll says of a listener that was shut down.
-SHUT = select.POLLHUP | select.POLLRDHUP
+#: The poll events of a listener that was shut down.
+SHUTDOWN_EVENTS = select.POLLHUP | select.POLLRDHUP

@@ -1,6 +1,6 @@
-"""Reads the header at the start of an incoming connection, and not one byte of what follows it.
+"""Reads the header at the start of a connection from another host, without consuming any of the data after it.
 
-Nobody is authenticated yet, so the time for a header and the number of waiting connections are limited.
+The peer is not authenticated yet, so the time for a header and the number of waiting connections are limited.
 """
 
 from __future__ import annotations
@@ -26,21 +26,23 @@ MAX_WAITING = 1024
 _NO_WAIT, _PEEK = int(socket.MSG_DONTWAIT), int(socket.MSG_DONTWAIT | socket.MSG_PEEK)
 
 
-class Process(Protocol):
-    """The worker or the gateway."""
+class ReaderProcess(Protocol):
+    """What the reader needs of its process, which is a worker or the gateway."""
 
     @property
     def counters(self) -> Counters: ...
 
     def wait(self, sock: _socket.socket, events: int, ready: Callback, timeout: float, expired: Callback) -> Callback:
-        """Watch a socket, with a timeout in seconds. Returns the function that stops both."""
+        """Watch a socket, with a timeout in seconds. Return a function that cancels both."""
 
 
 @dataclass(slots=True, eq=False)
 class Inbound(Generic[T]):
-    process: Process
+    """An accepted connection whose header is being read."""
+
+    process: ReaderProcess
     sock: _socket.socket
-    #: Returns the header's size and content. Raises Truncated if it needs more bytes, or another Refused.
+    #: Returns the header's size and content. Raises Truncated if it needs more bytes, or another HeaderRefused.
     parse: Callable[[bytes], tuple[int, T]]
     #: Receives the content, and owns the socket from then on.
     accept: Callable[[T], None]
@@ -51,7 +53,9 @@ class Inbound(Generic[T]):
     received: bytes = b""
 
     def receive(self) -> T:
-        """Raises Truncated if the header is still incomplete, or another Refused."""
+        """Read what has arrived, and return the header's content. Raises Truncated if incomplete, or another
+        HeaderRefused.
+        """
         try:
             if not (piece := self.sock.recv(proxy2.MAX_SIZE + 1, _PEEK)):
                 raise ConnectionResetError
@@ -69,7 +73,7 @@ class Inbound(Generic[T]):
 
 
 class HeaderReader:
-    """At either limit, the connection that has waited longest is reset."""
+    """Waits for the headers of many connections. At either limit, the one that has waited longest is reset."""
 
     def __init__(self, limit: int = MAX_WAITING, group_limit: int = MAX_WAITING) -> None:
         self._limit, self._group_limit = limit, group_limit
@@ -78,7 +82,7 @@ class HeaderReader:
         self._groups: dict[int, dict[Inbound[Any], None]] = {}
 
     def read(self, inbound: Inbound[T]) -> None:
-        """Ends with one call of `accept` or `rejected`, now or later."""
+        """Read a connection's header. This ends in one call of its `accept` or `rejected`, now or later."""
         try:
             content = inbound.receive()
         except Truncated:
@@ -112,6 +116,7 @@ class HeaderReader:
 
     def _reject(self, inbound: Inbound[T], refused: HeaderRefused) -> None:
         self._stop_waiting(inbound)
-        inbound.process.counters.add(f"header_{refused.reason}")  # first: whoever sees the reset finds it counted
+        # First, so that it is counted before the peer sees the reset.
+        inbound.process.counters.add(f"header_{refused.reason}")
         reset(inbound.sock)
         inbound.rejected(refused)

@@ -1,4 +1,4 @@
-"""Opens a real port: a TCP port of this host that other hosts connect to."""
+"""Opens a real port: a TCP port of this host at which other hosts reach a program's listener."""
 
 from __future__ import annotations
 
@@ -14,58 +14,58 @@ from appswitch.model.node import LocalNode
 log = logging.getLogger("appswitch.worker")
 
 _BACKLOG = 1024
-_TRIES = 16
-#: Seconds that a port outside the tunnel stays open after the move into it, for hosts that have not heard yet.
-OVERLAP = 30.0
+_MAX_ATTEMPTS = 16
+#: Seconds that the old port stays open after a move into the secure cluster's tunnel, for hosts that lag behind.
+TUNNEL_OVERLAP = 30.0
 
 
 def listen(node: LocalNode, family: int) -> tuple[socket.socket, str] | None:
-    """(a new one, the address that other hosts reach it at); None when there is none to be had, which is logged.
+    """Return a new listening socket and the address at which other hosts reach it, or log the error and return None.
 
-    At the node's address, in the family of the program's listener if possible, so that what it accepts looks like
-    its own. On loopback outside a cluster: what comes there is turned away.
+    It is bound to the node's address, if possible in the `family` of the program's listener, so that accepted sockets
+    look like the program's own. Outside a cluster it is bound to loopback, and its connections are rejected.
     """
     if not node.host:
-        return _bound(socket.AF_INET, "127.0.0.1", None), "127.0.0.1"
+        return _bind_and_listen(socket.AF_INET, "127.0.0.1", None), "127.0.0.1"
     if not node.address:
         return None
-    own = node.local
+    local_address = node.local
     try:
-        if ":" in own:
-            return _bound(socket.AF_INET6, own, node.port_range), node.address
+        if ":" in local_address:
+            return _bind_and_listen(socket.AF_INET6, local_address, node.port_range), node.address
         if family == socket.AF_INET6 and socket.has_dualstack_ipv6():
-            return _bound(socket.AF_INET6, f"::ffff:{own}", node.port_range), node.address
-        return _bound(socket.AF_INET, own, node.port_range), node.address
+            return _bind_and_listen(socket.AF_INET6, f"::ffff:{local_address}", node.port_range), node.address
+        return _bind_and_listen(socket.AF_INET, local_address, node.port_range), node.address
     except OSError as error:
-        log.error("no port on %s for incoming connections from other hosts: %s", own, error.strerror)
+        log.error("no port on %s for incoming connections from other hosts: %s", local_address, error.strerror)
         return None
 
 
 def enters_tunnel(node: LocalNode, before: str) -> bool:
-    """Whether a port at the address `before` is being replaced because the cluster becomes secure."""
+    """Return whether a port at the address `before` is being replaced because the cluster becomes secure."""
     return tunnel.is_tunnel_address(node.address) and bool(before) and not tunnel.is_tunnel_address(before)
 
 
-def _bound(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
-    """With SO_REUSEADDR two workers may bind the same port at once. Who then listens second chooses again."""
-    for _ in range(_TRIES):
-        real = _bind(family, address, port_range)
+def _bind_and_listen(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
+    """Bind and listen. With SO_REUSEADDR, two workers may bind the same port; the second to listen then retries."""
+    for _ in range(_MAX_ATTEMPTS):
+        sock = _bind(family, address, port_range)
         try:
-            real.listen(_BACKLOG)
+            sock.listen(_BACKLOG)
         except OSError:
-            real.close()
+            sock.close()
         else:
-            return real
+            return sock
     raise OSError(errno.EADDRINUSE, os.strerror(errno.EADDRINUSE))
 
 
 def _bind(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
-    real = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    sock = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         if port_range is not None:
-            real.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        bind_in(real, address, port_range)
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        bind_in(sock, address, port_range)
     except BaseException:
-        real.close()
+        sock.close()
         raise
-    return real
+    return sock

@@ -1,4 +1,7 @@
-"""Windows of a listener's headers in memory that outlives the worker: the supervisor has copies of its descriptor."""
+"""Keeps a listener's replay windows (header/window.py) in a memfd, so that they survive a restart of the worker.
+
+The supervisor holds a copy of the descriptor.
+"""
 
 from __future__ import annotations
 
@@ -9,33 +12,33 @@ from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import MEMORY_SIZE, Windows
 
 
-class LastingWindows(Windows):
-    """Those of one epoch, which stands before them."""
+class PersistentWindows(Windows):
+    """The windows of one listener epoch. The memory holds the epoch, followed by the windows."""
 
     def __init__(self, fd: int) -> None:
-        """`fd`: the memory, which is ours to close."""
+        """Map the memfd `fd`, and take ownership of it."""
         self.fd = fd
         self._map = mmap.mmap(fd, EPOCH_SIZE + MEMORY_SIZE)
         self.epoch = self._map[:EPOCH_SIZE]
         super().__init__(memoryview(self._map)[EPOCH_SIZE:])
 
     @classmethod
-    def begin(cls, epoch: bytes) -> LastingWindows:
-        """For an epoch that has just been chosen. OSError when there is no descriptor for them."""
+    def create(cls, epoch: bytes) -> PersistentWindows:
+        """Create empty windows for a new epoch. Raises OSError if no descriptor is available."""
         fd = os.memfd_create("appswitch-windows")
-        os.truncate(fd, EPOCH_SIZE + MEMORY_SIZE)  # pages come as they are used: one for some senders
+        os.truncate(fd, EPOCH_SIZE + MEMORY_SIZE)  # sparse: pages are allocated on use, and one holds several senders
         os.pwrite(fd, epoch, 0)
         return cls(fd)
 
-    def copy(self) -> LastingWindows:
-        """With a descriptor again. Raises OSError."""
+    def copy(self) -> PersistentWindows:
+        """Return a copy in a new memfd, with an open descriptor. Raises OSError if none is available."""
         fd = os.memfd_create("appswitch-windows")
         os.truncate(fd, EPOCH_SIZE + MEMORY_SIZE)
         os.pwrite(fd, self._map[:].rstrip(b"\0"), 0)
-        return LastingWindows(fd)
+        return PersistentWindows(fd)
 
-    def let_go(self) -> None:
-        """Close the descriptor; the memory stays."""
+    def close_fd(self) -> None:
+        """Close the descriptor, but keep the mapping."""
         if self.fd >= 0:
             os.close(self.fd)
             self.fd = -1

@@ -1,4 +1,4 @@
-"""In a secure cluster, WireGuard ties a source address to a host. What a peer says must agree with it."""
+"""Checks a header's claims against its source address, which WireGuard ties to one host in a secure cluster."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from appswitch.table.store import Table
 
 
 def check_source(table: Table, address: str, client: Party | None, *, opens: bool = True) -> None:
-    """Raises Unauthenticated.
+    """Raise Unauthenticated unless `address` is a member that may speak for `client`. Insecure clusters always pass.
 
-    `opens`: this begins a connection or a conversation, and so must name its client.
+    `opens` means that the header starts a connection or a UDP conversation, and must therefore name its client.
     """
     if table.trust.authority() is None:
         return

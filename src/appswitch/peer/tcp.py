@@ -1,4 +1,4 @@
-"""Calls on the TCP sockets between hosts. None of them blocks."""
+"""Non-blocking helpers for the TCP sockets between hosts: connect, send the header, query the state, and reset."""
 
 from __future__ import annotations
 
@@ -11,30 +11,30 @@ from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import libc
 
-#: SO_LINGER values.
+#: The SO_LINGER values that make close() send a reset, or a normal FIN.
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
-_INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # which family it is matters to nobody here
+_INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # the socket's real family does not matter here
 _ESTABLISHED, _SYN_SENT, _CLOSE = 1, 2, 7
-_PROBES_AT, _TOTAL_RETRANS_AT = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
+_PROBES_OFFSET, _TOTAL_RETRANS_OFFSET = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
 _U32 = struct.Struct("=I")
 _MSG_FASTOPEN = 0x20000000
 _WITH_SYN = int(_MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-_AT_ONCE = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+_NO_WAIT = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _UNSPEC = bytes(16)
 
 
 def state_of(sock: _socket.socket) -> int:
-    """Its TCP state (linux/tcp_states.h)."""
-    found: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
-    return found
+    """Return the socket's TCP state (linux/tcp_states.h)."""
+    state: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
+    return state
 
 
-def is_under_way(sock: _socket.socket) -> bool:
+def is_connecting(sock: _socket.socket) -> bool:
     return state_of(sock) == _SYN_SENT
 
 
 def is_established(sock: _socket.socket) -> bool:
-    """False once either side has sent a FIN or a reset."""
+    """Return whether the connection is established, and neither side has sent a FIN or a reset."""
     return state_of(sock) == _ESTABLISHED
 
 
@@ -43,7 +43,7 @@ def has_failed(sock: _socket.socket) -> bool:
 
 
 def is_connected(sock: _socket.socket) -> bool:
-    """False while the connect is in progress. Raises the socket's error if it has failed."""
+    """Return False while the connect is in progress. Raises the socket's error if it has failed."""
     state = state_of(sock)
     if state == _CLOSE:
         raise OSError(sock.getsockopt(SOL_SOCKET, socket.SO_ERROR) or errno.ECONNREFUSED, "connect")
@@ -57,7 +57,7 @@ def connect(sock: _socket.socket, real: tuple[str, int]) -> None:
 
 
 def fast_open(sock: _socket.socket, real: tuple[str, int], header: bytes) -> bytes:
-    """Start connecting with the header in the SYN (RFC 7413). Returns the part that did not fit."""
+    """Start connecting with the header in the SYN (RFC 7413). Return the part that did not fit."""
     return header[sock.sendto(header, _WITH_SYN, _address_for(sock, real)) :]
 
 
@@ -66,49 +66,49 @@ def _address_for(sock: _socket.socket, real: tuple[str, int]) -> tuple[str, int]
 
 
 def send_header(sock: _socket.socket, header: bytes) -> None:
-    """Raises BlockingIOError while the connect is in progress, and the socket's error if it has failed."""
-    if sock.send(header, _AT_ONCE) < len(header):
+    """Send the header. Raises BlockingIOError while still connecting, and the socket's error if that has failed."""
+    if sock.send(header, _NO_WAIT) < len(header):
         raise OSError(errno.ENOBUFS, "no room for the header")
 
 
 def disconnect(sock: _socket.socket) -> None:
-    """Make a socket that failed, or is connecting, one that can be connected again."""
+    """Abort a pending or failed connect (with AF_UNSPEC), so that the socket can be connected again."""
     try:
         libc.call("connect", sock.fileno(), _UNSPEC, len(_UNSPEC))
     except OSError:
-        pass  # what comes next says why
+        pass  # the next call on the socket reports the problem
     sock.getsockopt(SOL_SOCKET, socket.SO_ERROR)
 
 
 def retransmissions(sock: _socket.socket) -> int:
-    info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS_AT + 4)
-    return int(_U32.unpack_from(info, _TOTAL_RETRANS_AT)[0]) if len(info) >= _TOTAL_RETRANS_AT + 4 else 0
+    info: bytes = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _TOTAL_RETRANS_OFFSET + 4)
+    return int(_U32.unpack_from(info, _TOTAL_RETRANS_OFFSET)[0]) if len(info) >= _TOTAL_RETRANS_OFFSET + 4 else 0
 
 
 def unanswered_probes(sock: _socket.socket) -> int:
-    """Keep-alive and window probes. A reset does not count as an answer."""
-    found: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _PROBES_AT + 1)[_PROBES_AT]
-    return found
+    """Return the number of unanswered keep-alive and window probes. A reset does not count as an answer."""
+    probes: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _PROBES_OFFSET + 1)[_PROBES_OFFSET]
+    return probes
 
 
 def socket_of(fd: int) -> _socket.socket:
-    """The object that owns a connection which was accepted at a real port."""
+    """Return a socket object that owns the descriptor of a connection accepted from another host."""
     return _socket.socket(_INET, _STREAM, 0, fd)
 
 
-def reset_when_lost(arrival: _socket.socket) -> None:
-    """Have its client see a reset if nobody accepts it, as the kernel does with its own queue."""
-    arrival.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
+def reset_on_close(sock: _socket.socket) -> None:
+    """Make closing send a reset, as the kernel does for a queued connection that is never accepted."""
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
 
 
-def reset(arrival: _socket.socket) -> None:
+def reset(sock: _socket.socket) -> None:
     """Close with a reset."""
-    reset_when_lost(arrival)
-    arrival.close()
+    reset_on_close(sock)
+    sock.close()
 
 
 def loopback_pair() -> tuple[socket.socket, socket.socket]:
-    """Over this host's loopback, where the handshake is over when connect() returns. OSError."""
+    """Return two TCP sockets connected over loopback, where connect() completes the handshake. Raises OSError."""
     with socket.create_server(("127.0.0.1", 0)) as acceptor, socket.socket() as ours:
         acceptor.setblocking(False)
         ours.setblocking(False)

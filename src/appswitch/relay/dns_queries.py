@@ -10,8 +10,8 @@ from functools import partial
 
 from appswitch.dns import engine_first
 from appswitch.dns import message as dns
-from appswitch.dns.answers import Decision, Directory, Drop, Expecting, Linked, Reply
-from appswitch.dns.forward import Answer, Stats
+from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, WithAliases, WithExpectedNames
+from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import unpack
 from appswitch.relay.dns_recording import DnsRecording
@@ -31,7 +31,7 @@ Deliver = Callable[[bytes | None], None]
 class _View:
     """One program's view of the DNS directory: `find` resolves a name in that program's scope."""
 
-    directory: Directory
+    directory: NameDirectory
     find: Callable[[str], names.Match | None]
 
     def addresses(self, name: str) -> list[str] | None:
@@ -55,7 +55,7 @@ class DnsQueries:
     def __init__(
         self,
         timers: Timers,
-        directory: Directory,
+        directory: NameDirectory,
         table: Table | None,
         resolvers: Resolvers,
         stats: Stats,
@@ -97,7 +97,7 @@ class DnsQueries:
                 log.error("a DNS query could not be answered from the table: %r", error)
             deliver(dns.error(query, dns.SERVFAIL))
             return None
-        if isinstance(decision, Drop):
+        if isinstance(decision, Ignore):
             deliver(None)
         elif not isinstance(decision, Reply):
             submit(query, deliver=self._with_recording(asker, query, deliver))
@@ -115,11 +115,13 @@ class DnsQueries:
         if self._recording is not None and asker is not None:
             self._recording.record_table_answer(asker, query, reply)
 
-    def _with_recording(self, asker: RelayProgram | None, query: bytes, deliver: Answer) -> Answer:
+    def _with_recording(self, asker: RelayProgram | None, query: bytes, deliver: OnAnswer) -> OnAnswer:
         """Wrap `deliver` so that the answer is also recorded."""
         return deliver if self._recording is None or asker is None else self._recording.watch(asker, query, deliver)
 
-    def _view(self, asker: RelayProgram | None, find: Callable[[RelayProgram, str], names.Match | None]) -> Directory:
+    def _view(
+        self, asker: RelayProgram | None, find: Callable[[RelayProgram, str], names.Match | None]
+    ) -> NameDirectory:
         """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its links."""
         if asker is None:
             return self._directory
@@ -127,8 +129,8 @@ class DnsQueries:
         if self._table is not None and asker.identity is not None:
             view = _View(view, partial(find, asker))
         if asker.expected:
-            view = Expecting(view, asker.expected)
-        return Linked(view, asker.links) if asker.links else view
+            view = WithExpectedNames(view, asker.expected)
+        return WithAliases(view, asker.links) if asker.links else view
 
     def _find(self, asker: RelayProgram, name: str) -> names.Match | None:
         """Return what the name means to the asker, or None if it is unknown or ambiguous."""
@@ -148,10 +150,12 @@ class DnsQueries:
         overrides = names.overrides_engine(self._table, name, asker.identity, asker.container)
         return self._find(asker, name) if overrides else None
 
-    def _ask_engine_first(self, query: bytes, from_table: bytes, submit: Callable[..., None], deliver: Answer) -> None:
+    def _ask_engine_first(
+        self, query: bytes, from_table: bytes, submit: Callable[..., None], deliver: OnAnswer
+    ) -> None:
         """Ask the container engine's resolver, with `from_table` as the fallback answer (see `dns.engine_first`)."""
         sibling = engine_first.sibling(query)
-        answers = engine_first.Answers(from_table, sibling is not None)
+        answers = engine_first.CandidateAnswers(from_table, sibling is not None)
         done = False
 
         def on_result(field: str, value: bytes | bool) -> None:

@@ -58,20 +58,22 @@ class DnsRecording:
         self, asker: RelayProgram, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
     ) -> Callable[[bytes], None]:
         """Wrap `deliver`, so that the answer is recorded after the program has received it."""
-        question = _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC else None
+        question = _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC_UDP_SIZE else None
         if question is None or asker.identity is None:
             return deliver
         (name, query_type), client = question, asker.identity.label
-        group = self._lookups.asked(asker, name, None if asker.container else _SUFFIX, time.monotonic())
+        group = self._lookups.on_query(asker, name, None if asker.container else _SUFFIX, time.monotonic())
 
         def record(answer: bytes) -> None:
             deliver(answer)
             code = answer[3] & 15
             # Some servers fail all AAAA queries, even for names that they know.
             is_conclusive = query_type == dns.A or code in (dns.NOERROR, dns.NXDOMAIN)
-            self._wake_at(self._lookups.answered(asker, name, group, code if is_conclusive else None, time.monotonic()))
+            self._wake_at(
+                self._lookups.on_response(asker, name, group, code if is_conclusive else None, time.monotonic())
+            )
             if outside and code == dns.NOERROR:
-                with suppress(dns.Malformed):
+                with suppress(dns.MalformedDns):
                     for resource in dns.records(answer, dns.question_end(answer), dns.HEADER.unpack_from(answer)[3]):
                         if _ADDRESS_SIZES.get(resource.rtype) == resource.end - resource.data:
                             self._addresses.add(client, bytes(answer[resource.data : resource.end]), name)
@@ -131,7 +133,7 @@ def _question(body: bytes) -> tuple[str, int] | None:
     """Return the name and type of a query, given without its header. Return None unless it asks for an address."""
     try:
         labels, query_type = dns.question(bytes(dns.HEADER.size) + body)
-    except dns.Malformed:
+    except dns.MalformedDns:
         return None
     if query_type not in _ADDRESS_SIZES or not labels:
         return None

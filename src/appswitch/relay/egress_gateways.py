@@ -10,7 +10,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from appswitch.dns import resolv_conf
-from appswitch.dns.forward import Attempt, Heard
+from appswitch.dns.forward import OnResponse, UpstreamAttempt
 from appswitch.dns.inquiries import Send
 from appswitch.header.datagram import DATA, Datagram
 from appswitch.linux.event_loop import EventLoop
@@ -41,7 +41,7 @@ class DatagramGateways:
         self.all = self._gateways.all
         #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
-        self._queries: dict[int, Heard] = {}
+        self._queries: dict[int, OnResponse] = {}
         self._watchers = [
             table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, drained_hosts.KIND)
         ]
@@ -79,7 +79,7 @@ class DatagramGateways:
             row.state in OPEN and self._gateways.chosen(program, destination) not in (None, row.host)
         )
 
-    def ask(self, send: Send, on_answer: Heard) -> Attempt:
+    def ask(self, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
         """Send a DNS query to a gateway, for a `Forwarder` of `resolvers`. The answer is never truncated."""
         number = send.attempt & 0xFFFF
         if number in self._queries:

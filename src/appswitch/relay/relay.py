@@ -21,7 +21,7 @@ from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
-from appswitch.dns.answers import Directory, decide
+from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
@@ -47,14 +47,14 @@ log = logging.getLogger("appswitch.relay")
 
 def run(
     control: socket.socket,
-    open_table: Callable[[], tuple[Directory, Table | None]],
+    open_table: Callable[[], tuple[NameDirectory, Table | None]],
     *,
     domain: str,
     virtual_range: str,
     run_dir: str,
     upstreams: list[str] | None,
     stats: Stats,
-    host_file: str = resolv_conf.HOST,
+    host_file: str = resolv_conf.HOST_PATH,
 ) -> NoReturn:
     """Serve until the supervisor closes `control`, then exit with status 0.
 
@@ -90,14 +90,14 @@ class Relay:
     def __init__(
         self,
         control: socket.socket,
-        directory: Directory,
+        directory: NameDirectory,
         *,
         domain: str,
         virtual_range: str,
         run_dir: str,
         upstreams: list[str] | None,
         stats: Stats,
-        host_file: str = resolv_conf.HOST,
+        host_file: str = resolv_conf.HOST_PATH,
         table: Table | None = None,
     ) -> None:
         self._control, self._stats = control, stats
@@ -325,7 +325,7 @@ class Relay:
         server = pack(sock.getsockname()[0]) if program.engine_first else None
         for _ in range(PACKET_BUDGET):
             try:
-                query, client = sock.recvfrom(dns.LIMIT, socket.MSG_DONTWAIT)
+                query, client = sock.recvfrom(dns.MAX_SIZE, socket.MSG_DONTWAIT)
             except OSError:  # nothing more to read, or an ICMP error because a client did not wait for its answer
                 return
 

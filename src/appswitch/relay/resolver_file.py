@@ -21,20 +21,20 @@ class ResolverFile:
     It names the switch's resolver in `virtual_range` and its `domain`, and takes other settings from the file `host`.
     """
 
-    def __init__(self, run_dir: str, domain: str, virtual_range: str, host: str = resolv_conf.HOST) -> None:
+    def __init__(self, run_dir: str, domain: str, virtual_range: str, host: str = resolv_conf.HOST_PATH) -> None:
         self._path, self._domain = os.path.join(run_dir, FILE_NAME), domain
         self._nameserver = resolver_address(ipaddress.IPv4Network(virtual_range))
-        self._host = resolv_conf.Followed(host)
+        self._host = resolv_conf.ResolvConfWatcher(host)
         self._written: resolv_conf.ResolvConf | None = None
 
     def refresh(self) -> resolv_conf.ResolvConf:
         """Return the host's current configuration, and rewrite the programs' file if that has changed."""
-        current = self._host.now()
+        current = self._host.current()
         if current is not self._written:
             self._written = current
             try:
                 text = resolv_conf.compose(current, self._nameserver, self._domain, socket.gethostname())
-                resolv_conf.write_over(self._path, text)
+                resolv_conf.overwrite(self._path, text)
             except OSError as error:
-                log.error("programs do not see what the host's %s says now: %s", resolv_conf.HOST, error)
+                log.error("programs do not see what the host's %s says now: %s", resolv_conf.HOST_PATH, error)
         return current

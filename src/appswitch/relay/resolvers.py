@@ -9,7 +9,7 @@ from functools import partial
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
 from appswitch.dns.cache import Cache
-from appswitch.dns.forward import Answer, Attempt, Forwarder, Heard, Stats, by_socket
+from appswitch.dns.forward import Forwarder, OnAnswer, OnResponse, Stats, UpstreamAttempt, open_socket
 from appswitch.dns.inquiries import Send
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import unpack
@@ -51,7 +51,7 @@ class Resolvers:
         program_id: int,
         program: RelayProgram | None,
         over_tcp: bool,
-        deliver: Answer,
+        deliver: OnAnswer,
         server: bytes | None = None,
     ) -> None:
         """Forward a program's query, like `Forwarder.submit`. `server` is the address that the program queried."""
@@ -72,14 +72,14 @@ class Resolvers:
         query: bytes,
         program_id: int,
         over_tcp: bool,
-        deliver: Answer,
+        deliver: OnAnswer,
         servers: resolv_conf.ResolvConf | None = None,
     ) -> None:
         self._busy = {*filter(len, self._busy), forwarder}
         forwarder.submit(query, program_id, over_tcp, deliver, servers)
 
     def _fall_back_to_gateways(
-        self, query: bytes, program_id: int, over_tcp: bool, deliver: Answer, answer: bytes
+        self, query: bytes, program_id: int, over_tcp: bool, deliver: OnAnswer, answer: bytes
     ) -> None:
         """Deliver the engine's answer, or ask the gateways if it is an error: only they may know outside names."""
         if answer[3] & 15 == dns.NOERROR:
@@ -126,10 +126,10 @@ class Resolvers:
             cached = self._container_forwarders[program.id] = resolvers, forwarder
         return cached[1]
 
-    def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: Heard) -> Attempt:
+    def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
         """Send a query from the container's engine network."""
         with program.outer_network():
-            return by_socket(self._loop, send, on_answer)
+            return open_socket(self._loop, send, on_answer)
 
     def forget(self, program_id: int) -> None:
         """Drop the forwarder and the pending queries of a program that has ended."""

@@ -35,7 +35,7 @@ def _placeholder(peers: Peers, program: TrappedProgram, sock: Borrowed) -> End |
     if sock.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) != socket.SOCK_STREAM:
         return None
     family = sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)
-    if family == socket.AF_UNIX and peers.ours(sock) and is_of_host(sock):
+    if family == socket.AF_UNIX and peers.is_ours(sock) and is_of_host(sock):
         kind, family = UNIX, socket.AF_INET if is_v4(program.identity.vip) else socket.AF_INET6
     elif family in (socket.AF_INET, socket.AF_INET6) and any(_is_acceptor(*name[:2]) for name in names):
         kind = TCP

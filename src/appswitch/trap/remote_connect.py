@@ -78,7 +78,7 @@ class RemoteConnect(Dialer):
 
     def should_sample(self) -> bool:
         """Return whether to sample this connect's outcome, to learn whether the path drops data in the SYN."""
-        return self._header_in_syn and self._hosts.peer(self.row.real[0]).to_be_looked_at(self.started_at)
+        return self._header_in_syn and self._hosts.peer(self.row.real[0]).is_check_due(self.started_at)
 
     def start(self, sock: _socket.socket) -> State:
         self._sock = sock

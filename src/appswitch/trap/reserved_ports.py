@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from appswitch.linux.seccomp import Call
-from appswitch.peer.replay_windows import LastingWindows
+from appswitch.peer.replay_windows import PersistentWindows
 from appswitch.trap.events import Events
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
@@ -36,11 +36,11 @@ class ReservedPorts:
     def store_again(self, listener: Listener) -> None:
         """Send the copies again, after the real port or its epoch has changed."""
         fds, windows = [listener.native], listener.windows
-        if isinstance(windows, LastingWindows):
+        if isinstance(windows, PersistentWindows):
             fds += [listener.real, windows.fd]
         self._supervisor.store(key_of(listener.cookie), listener.program, fds)
-        if isinstance(windows, LastingWindows):
-            windows.let_go()
+        if isinstance(windows, PersistentWindows):
+            windows.close_fd()
 
     def forget(self, key: str, program: int, port: int) -> None:
         """Ask the supervisor to close its copies of the native socket that holds this port."""

@@ -258,7 +258,7 @@ class Worker:
     def _is_an_end(self, sock: Borrowed) -> bool:
         """Return whether it can be an end: a connected TCP socket, or a Unix socket of ours that is no listener."""
         if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
-            return not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and self.peers.ours(sock)
+            return not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and self.peers.is_ours(sock)
         try:
             return bool(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN))
         except OSError:

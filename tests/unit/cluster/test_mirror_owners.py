@@ -48,7 +48,7 @@ def filled(hosts):
     gateways.put_gateway(a.table.records, Gateway("a", True, []))
     places = (Attachment("10.244.0.5", 24, routed=True), Attachment("172.17.0.2", 16))
     a.table.sandboxes.put(1, Sandbox(1, "box", BOX, (("app", "x"),), places, aliases=("short",)))
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     assert len(usable(b)) == 6
     return a, b
 
@@ -83,7 +83,7 @@ def test_a_users_name_may_arrive_after_its_rows(filled):
     enforce(b.table, owner("name = 'w*'", "user = 'www'"))
     for name, count in ((None, 2), ("www", 6), ("other", 2)):
         a.table.records.put(USERS, "33", name)
-        b.hear(a.mirror.compare())
+        b.hear(a.mirror.publish_all())
         assert len(usable(b)) == count
 
 
@@ -122,7 +122,7 @@ def test_a_gateway_that_is_not_entitled_lets_nobody_out(hosts):
 def test_a_failed_member_is_judged_by_what_was_last_heard(hosts, announced, is_old):
     a, b = hosts
     a.table.records.put(USERS, CAPABILITIES, announced)
-    b.hear(a.mirror.compare())
+    b.hear(a.mirror.publish_all())
     b.table.set_members({"a": {"own": False, "state": "alive"}})
     assert owners.outdated_members(b.table) == ["a"] * is_old
     b.mirror.gone("a")

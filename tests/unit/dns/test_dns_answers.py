@@ -8,7 +8,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from appswitch.dns import message as m
-from appswitch.dns.answers import Decision, Drop, Expecting, Forward, Reply, decide
+from appswitch.dns.answers import Decision, Forward, Ignore, Reply, WithExpectedNames, decide
 
 WEB = ["100.64.1.2", "fd00::2"]
 
@@ -183,7 +183,7 @@ def test_a_zones_apex(zone: str) -> None:
 
 def test_an_awaited_name_has_its_address_until_somebody_has_the_name() -> None:
     """`run --wait-for`: the client may look the name up before the service is there."""
-    awaiting = Expecting(NAMES, {"later": "100.64.7.7", "db": "100.64.7.8"})
+    awaiting = WithExpectedNames(NAMES, {"later": "100.64.7.7", "db": "100.64.7.8"})
 
     def found(name: str) -> list[str]:
         answer = decide(query(name), awaiting, over_tcp=False)
@@ -282,9 +282,9 @@ def test_other_operations_are_not_implemented(opcode: int) -> None:
 
 
 def test_responses_and_scraps_are_dropped() -> None:
-    assert isinstance(ask(query("web", qr=1)), Drop)
-    assert isinstance(ask(query("web")[:11]), Drop)
-    assert isinstance(ask(b""), Drop)
+    assert isinstance(ask(query("web", qr=1)), Ignore)
+    assert isinstance(ask(query("web")[:11]), Ignore)
+    assert isinstance(ask(b""), Ignore)
 
 
 PLAIN = query("web", id=7)  # not by chance: it is in the names of the tests
@@ -382,7 +382,7 @@ def test_large_answers() -> None:
 @given(st.binary(max_size=100))
 def test_any_bytes(message: bytes) -> None:
     decision = ask(message)
-    assert isinstance(decision, (Reply, Forward, Drop))
+    assert isinstance(decision, (Reply, Forward, Ignore))
 
 
 LABEL = st.one_of(st.binary(min_size=1, max_size=63), st.sampled_from([b"web", b"appswitch", b"arpa", b"localhost"]))

@@ -4,7 +4,7 @@ import dnslib
 import pytest
 
 from appswitch.dns import engine_first
-from appswitch.dns.engine_first import Answers
+from appswitch.dns.engine_first import CandidateAnswers
 
 TABLE = b"the table's"
 
@@ -20,24 +20,24 @@ FOUND, EMPTY = answer("NOERROR", "db. 600 A 172.18.0.2"), answer()
 
 
 def test_the_engines_records_win_without_waiting_for_the_sibling() -> None:
-    assert Answers(TABLE, True, FOUND).choose() == FOUND
+    assert CandidateAnswers(TABLE, True, FOUND).choose() == FOUND
 
 
 @pytest.mark.parametrize("rcode", ["NXDOMAIN", "SERVFAIL", "REFUSED", "NOERROR"])
 def test_the_table_answers_if_the_engine_has_neither_type(rcode: str) -> None:
     miss = answer(rcode)
-    assert Answers(TABLE, True, miss).choose() is None
-    assert Answers(TABLE, True, miss, miss).choose() == Answers(TABLE, False, miss).choose() == TABLE
+    assert CandidateAnswers(TABLE, True, miss).choose() is None
+    assert CandidateAnswers(TABLE, True, miss, miss).choose() == CandidateAnswers(TABLE, False, miss).choose() == TABLE
 
 
 def test_a_and_aaaa_come_from_the_same_source() -> None:
-    assert Answers(TABLE, True, EMPTY, FOUND).choose() == EMPTY
-    assert Answers(TABLE, True, None, FOUND, timed_out=True).choose() is None
+    assert CandidateAnswers(TABLE, True, EMPTY, FOUND).choose() == EMPTY
+    assert CandidateAnswers(TABLE, True, None, FOUND, timed_out=True).choose() is None
 
 
 def test_a_silent_engine_is_not_waited_for() -> None:
-    assert Answers(TABLE, True).choose() is None
-    assert Answers(TABLE, True, timed_out=True).choose() == TABLE
+    assert CandidateAnswers(TABLE, True).choose() is None
+    assert CandidateAnswers(TABLE, True, timed_out=True).choose() == TABLE
 
 
 @pytest.mark.parametrize(("asked", "other"), [("A", "AAAA"), ("AAAA", "A"), ("SRV", None)])

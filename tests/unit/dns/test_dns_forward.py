@@ -12,7 +12,7 @@ import dnslib
 import pytest
 
 from appswitch.dns.forward import Forwarder
-from appswitch.dns.resolv_conf import Followed, parse
+from appswitch.dns.resolv_conf import ResolvConfWatcher, parse
 from appswitch.linux.event_loop import EventLoop
 from support.manual_clock import ManualClock
 from support.ports import udp_and_tcp
@@ -96,7 +96,7 @@ class Bench:
             self.loop,
             self.stats,
             servers if resolv_conf is None else None,
-            host=(lambda: fixed) if resolv_conf is None else Followed(resolv_conf).now,
+            host=(lambda: fixed) if resolv_conf is None else ResolvConfWatcher(resolv_conf).current,
             limit=limit,
             share=share,
         )
@@ -349,11 +349,11 @@ def test_resolv_conf_is_followed_as_it_changes(bench: Bench, tmp_path: Path) -> 
     assert bench.until_answers()[0].header.rcode == dnslib.RCODE.SERVFAIL
     assert bench.clock.now == 0
     assert not upstream.asked
-    assert [address for _, address in bench.forwarder._asked.servers] == [("127.9.9.9", 53)]
+    assert [address for _, address in bench.forwarder._conf.servers] == [("127.9.9.9", 53)]
     conf.write_text("nameserver 127.9.9.10\nnameserver 127.9.9.11\n")
     bench.ask(query())
     assert bench.until_answers(2)[1].header.rcode == dnslib.RCODE.SERVFAIL
-    assert [address for _, address in bench.forwarder._asked.servers] == [("127.9.9.10", 53), ("127.9.9.11", 53)]
+    assert [address for _, address in bench.forwarder._conf.servers] == [("127.9.9.10", 53), ("127.9.9.11", 53)]
 
 
 def test_other_servers_do_not_answer_for_those_before(bench: Bench, tmp_path: Path) -> None:
@@ -361,7 +361,7 @@ def test_other_servers_do_not_answer_for_those_before(bench: Bench, tmp_path: Pa
     conf.write_text("nameserver 127.9.9.9\n")
     upstream = bench.upstream(good)
     bench.start()
-    bench.forwarder._host = Followed(str(conf)).now
+    bench.forwarder._host = ResolvConfWatcher(str(conf)).current
     for number in (1, 2):
         bench.ask(query())
         bench.until_answers(number)

@@ -8,14 +8,14 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, 
 
 from appswitch.dns import message as m
 from appswitch.dns.cache import Cache
-from appswitch.dns.inquiries import HURRY, SHUNNED, Abandon, Deliver, Effect, Inquiries, Send
+from appswitch.dns.inquiries import SILENT_PENALTY, TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
 from appswitch.linux.timers import Timers
 from support.manual_clock import ManualClock
 
 HOST = parse("nameserver 192.0.2.1\nnameserver 192.0.2.2\n")
 ONE = parse("nameserver 192.0.2.1\n")
-PATIENCE = 5 * HURRY
+PATIENCE = 5 * TIMEOUT_FRACTION
 
 
 def query(name: str = "host.test", ident: int = 7) -> bytes:
@@ -87,9 +87,9 @@ def test_who_was_silent_is_asked_last_for_a_while() -> None:
     core.ask(query(), "web", 1, False, HOST, 0.0)
     now = core.next_due() or 0.0
     (second,) = [effect for effect in core.due(now) if isinstance(effect, Send)]
-    assert delivered(core.heard(second.attempt, answer(second.wire), now + 0.01)) == [(1, 0)]
+    assert delivered(core.on_response(second.attempt, answer(second.wire), now + 0.01)) == [(1, 0)]
     assert sends(core.ask(query("b.test"), "web", 2, False, HOST, now + 1)) == [("192.0.2.2", False)]
-    assert sends(core.ask(query("c.test"), "web", 3, False, HOST, now + 1 + SHUNNED)) == [("192.0.2.1", False)]
+    assert sends(core.ask(query("c.test"), "web", 3, False, HOST, now + 1 + SILENT_PENALTY)) == [("192.0.2.1", False)]
 
 
 def test_the_first_answer_of_a_slow_server_counts_though_it_was_asked_again() -> None:
@@ -97,7 +97,7 @@ def test_the_first_answer_of_a_slow_server_counts_though_it_was_asked_again() ->
     (first,) = core.ask(query(), "web", 1, False, ONE, 0.0)
     assert isinstance(first, Send)
     core.due(core.next_due() or 0.0)
-    effects = core.heard(first.attempt, answer(first.wire), 4.0)
+    effects = core.on_response(first.attempt, answer(first.wire), 4.0)
     assert delivered(effects) == [(1, 0)]
     assert sum(isinstance(effect, Abandon) for effect in effects) == 2
     assert sends(core.ask(query("b.test"), "web", 2, False, HOST, 5.0)) == [("192.0.2.1", False)]  # not silent
@@ -108,7 +108,9 @@ def test_clients_that_ask_the_same_share_one_question() -> None:
     (first,) = core.ask(query("Host.Test", ident=1), "web", "a", False, HOST, 0.0)
     assert isinstance(first, Send)
     assert core.ask(query("hOST.tEST", ident=2), "db", "b", False, HOST, 0.1) == []
-    effects = [effect for effect in core.heard(first.attempt, answer(first.wire), 0.2) if isinstance(effect, Deliver)]
+    effects = [
+        effect for effect in core.on_response(first.attempt, answer(first.wire), 0.2) if isinstance(effect, Deliver)
+    ]
     found = [(effect.client, dnslib.DNSRecord.parse(effect.message)) for effect in effects]
     assert [(client, one.header.id, str(one.q.qname)) for client, one in found] == [
         ("a", 1, "Host.Test."),
@@ -120,7 +122,7 @@ def test_an_answer_is_kept_for_the_next_who_asks() -> None:
     core = TimedInquiries()
     (first,) = core.ask(query(), "web", "a", False, HOST, 0.0)
     assert isinstance(first, Send)
-    core.heard(first.attempt, answer(first.wire, ttl=20), 0.2)
+    core.on_response(first.attempt, answer(first.wire, ttl=20), 0.2)
     (kept,) = core.ask(query("HOST.test", ident=9), "db", "b", False, HOST, 10.3)
     assert isinstance(kept, Deliver)
     found = dnslib.DNSRecord.parse(kept.message)
@@ -134,7 +136,7 @@ def test_errors_and_cut_answers_are_not_kept(rcode: int) -> None:
     for now, reply in ((0.0, {"rcode": rcode}), (1.0, {"tc": 1, "ttl": 20}), (2.0, {})):
         (first,) = core.ask(query(), "web", "a", False, ONE, now)
         assert isinstance(first, Send)
-        assert delivered(core.heard(first.attempt, answer(first.wire, **reply), now))
+        assert delivered(core.on_response(first.attempt, answer(first.wire, **reply), now))
     assert len(core.cache) == 0
 
 
@@ -150,8 +152,8 @@ def test_a_forged_answer_changes_nothing() -> None:
         b"",
         right[:-1],  # its records cannot be read, but it is from there: the next is asked
     ):
-        assert delivered(core.heard(first.attempt, forged, 0.1)) == []
-    assert delivered(core.heard(first.attempt + 1000, right, 0.1)) == []
+        assert delivered(core.on_response(first.attempt, forged, 0.1)) == []
+    assert delivered(core.on_response(first.attempt + 1000, right, 0.1)) == []
     assert len(core) == 1
 
 
@@ -197,7 +199,7 @@ class AnyCourse(RuleBasedStateMachine):
     @rule(data=st.data(), rcode=st.sampled_from([0, 0, 2, 3, 5]), ttl=st.integers(0, 9), tc=st.booleans())
     def answer(self, data: st.DataObject, rcode: int, ttl: int, tc: bool) -> None:
         sent = self.attempts[data.draw(st.sampled_from(sorted(self.attempts)))]
-        self.do(self.core.heard(sent.attempt, answer(sent.wire, ttl, rcode, tc), self.now))
+        self.do(self.core.on_response(sent.attempt, answer(sent.wire, ttl, rcode, tc), self.now))
 
     @precondition(lambda self: self.attempts)
     @rule(data=st.data())

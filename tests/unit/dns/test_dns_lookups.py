@@ -2,7 +2,7 @@
 
 import pytest
 
-from appswitch.dns.lookups import MAX_AGE, MAX_GROUPS, MAX_QUERIES, QUIET, Lookups
+from appswitch.dns.lookups import IDLE_TIMEOUT, MAX_AGE, MAX_GROUPS, MAX_QUERIES, Lookups
 from appswitch.dns.message import NXDOMAIN
 
 
@@ -23,18 +23,18 @@ def test_search_domains_make_one_lookup(suffix: str | None, queries: str, failed
     lookups: Lookups[int] = Lookups()
     for word in queries.split():
         name = word.lstrip("+")
-        lookups.answered(1, name, lookups.asked(1, name, suffix, 0), 0 if word != name else NXDOMAIN, 0)
+        lookups.on_response(1, name, lookups.on_query(1, name, suffix, 0), 0 if word != name else NXDOMAIN, 0)
         assert lookups.take_failures(0) == []
-    assert [name for _, name, _ in lookups.take_failures(QUIET)] == failed
+    assert [name for _, name, _ in lookups.take_failures(IDLE_TIMEOUT)] == failed
     assert not lookups.groups
 
 
 def test_a_slow_answer_is_awaited() -> None:
     lookups: Lookups[int] = Lookups()
-    lookups.answered(1, "db.appswitch", lookups.asked(1, "db.appswitch", ".appswitch", 0), NXDOMAIN, 0)
-    slow = lookups.asked(1, "db.corp", ".appswitch", 0)
+    lookups.on_response(1, "db.appswitch", lookups.on_query(1, "db.appswitch", ".appswitch", 0), NXDOMAIN, 0)
+    slow = lookups.on_query(1, "db.corp", ".appswitch", 0)
     assert lookups.take_failures(MAX_AGE - 1) == []
-    lookups.answered(1, "db.corp", slow, 0, MAX_AGE - 1)
+    lookups.on_response(1, "db.corp", slow, 0, MAX_AGE - 1)
     assert lookups.take_failures(2 * MAX_AGE) == []
 
 
@@ -42,12 +42,12 @@ def test_retries_without_a_pause_are_reported() -> None:
     lookups: Lookups[int] = Lookups()
     for _ in range(MAX_QUERIES):
         assert lookups.take_failures(0) == []
-        lookups.answered(1, "db", lookups.asked(1, "db", None, 0), NXDOMAIN, 0)
+        lookups.on_response(1, "db", lookups.on_query(1, "db", None, 0), NXDOMAIN, 0)
     assert lookups.take_failures(0) == [(1, "db", NXDOMAIN)]
 
 
 def test_memory_is_bounded() -> None:
     lookups: Lookups[int] = Lookups()
     for number in range(2 * MAX_GROUPS):
-        lookups.asked(1, f"n{number}", None, 0)
+        lookups.on_query(1, f"n{number}", None, 0)
     assert len(lookups.groups) == MAX_GROUPS

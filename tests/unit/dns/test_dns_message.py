@@ -71,5 +71,5 @@ def test_any_bytes(data: bytes) -> None:
         assert m.error(data, m.SERVFAIL)[:2] == data[:2]
     try:
         m.parse_query(data)
-    except m.Malformed:
+    except m.MalformedDns:
         pass

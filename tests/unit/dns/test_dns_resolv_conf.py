@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.dns.resolv_conf import Followed, compose, parse, parse_server, write_over
+from appswitch.dns.resolv_conf import ResolvConfWatcher, compose, overwrite, parse, parse_server
 
 
 def composed(host: str, hostname: str = "h1") -> list[str]:
@@ -99,15 +99,15 @@ def test_parse_server_refuses(text: str) -> None:
 
 def test_a_file_is_followed_as_it_changes(tmp_path: Path) -> None:
     path = tmp_path / "resolv.conf"
-    followed = Followed(str(path))
+    followed = ResolvConfWatcher(str(path))
 
     def servers() -> list[str]:
-        return [address[0] for _, address in followed.now().servers]
+        return [address[0] for _, address in followed.current().servers]
 
     assert servers() == ["127.0.0.1"]  # no file: resolv.conf(5)
     path.write_text("nameserver 127.9.9.9\n")
     assert servers() == ["127.9.9.9"]
-    assert followed.now() is followed.now()
+    assert followed.current() is followed.current()
     path.write_text("# none\nnameserver 127.9.9.9\nnameserver 127.9.9.10\n")
     assert servers() == ["127.9.9.9", "127.9.9.10"]
     other = tmp_path / "other"
@@ -123,14 +123,14 @@ def test_the_file_that_programs_see_changes_in_place_and_in_one_write(
 ) -> None:
     path = tmp_path / "resolv.conf"
     long, short = "search " + "long.example " * 20 + "\n", "search short.example\n"
-    write_over(str(path), long)
+    overwrite(str(path), long)
     before = path.stat()
     writes: list[int] = []
     real = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: writes.append(len(data)) or real(fd, data, at))
     monkeypatch.setattr(os, "ftruncate", None)  # a reader would see the end of the one text after the other
     for text in (short, short, long):
-        write_over(str(path), text)
+        overwrite(str(path), text)
         assert path.read_text().rstrip("\n") + "\n" == text
     assert writes == [len(long), len(long)]  # what is there already is not written
     after = path.stat()

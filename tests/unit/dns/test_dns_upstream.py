@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from appswitch.dns import message as m
 from appswitch.dns import upstream
 from appswitch.dns.cache import Cache
-from appswitch.dns.upstream import LONGEST, Answer, key_of, read
+from appswitch.dns.upstream import MAX_LIFETIME, UpstreamAnswer, key_of, read
 
 SOA = dnslib.SOA("ns.test", "root.test", (1, 3600, 600, 86400, 25))
 
@@ -58,7 +58,7 @@ RAW = query()
     [
         (answered(RAW, a(30)), 30),
         (answered(RAW, a(30), a(10, address="192.0.2.2")), 10),  # RFC 2181, 5.2
-        (answered(RAW, a(86400)), LONGEST),
+        (answered(RAW, a(86400)), MAX_LIFETIME),
         (answered(RAW, a(0)), 0),
         (answered(RAW, a(0x80000001)), 0),  # RFC 2181, 8
         (answered(RAW, cname(40), a(30, "other.test")), 30),
@@ -81,10 +81,10 @@ def test_how_long_an_answer_may_be_kept(message: bytes, lifetime: int) -> None:
 def test_an_answer_is_given_as_each_client_asked() -> None:
     answer = read(answered(RAW, a(30)))
     raw = query("hOsT.TEST", ident=4711)
-    at_once = dnslib.DNSRecord.parse(answer.to(parsed(raw), raw, False))
+    at_once = dnslib.DNSRecord.parse(answer.for_client(parsed(raw), raw, False))
     assert (at_once.header.id, str(at_once.q.qname), str(at_once.rr[0].rname)) == (4711, "hOsT.TEST.", "hOsT.TEST.")
     assert (at_once.rr[0].ttl, at_once.header.aa) == (30, 1)
-    later = dnslib.DNSRecord.parse(answer.to(parsed(raw), raw, False, age=12))
+    later = dnslib.DNSRecord.parse(answer.for_client(parsed(raw), raw, False, age=12))
     assert (later.rr[0].ttl, later.header.aa, str(later.rr[0].rdata)) == (18, 0, "192.0.2.1")
     assert answer.message == read(answered(RAW, a(30))).message  # what is kept stays as it came
 
@@ -94,12 +94,12 @@ def test_an_answer_is_cut_to_what_each_client_takes() -> None:
     answer = read(answered(raw, *(a(30, address=f"192.0.2.{n}") for n in range(60)), opt=True))
     assert len(answer.message) > 600
     small = query(size=512, do=1)
-    cut = dnslib.DNSRecord.parse(answer.to(parsed(small), small, False))
+    cut = dnslib.DNSRecord.parse(answer.for_client(parsed(small), small, False))
     # As much as fits, for those that cannot ask over TCP.
     assert (cut.header.tc, len(cut.rr), len(cut.ar)) == (1, 29, 1)
-    assert 512 - 16 < len(answer.to(parsed(small), small, False)) <= 512
+    assert 512 - 16 < len(answer.for_client(parsed(small), small, False)) <= 512
     for one, over_tcp in ((raw, False), (small, True)):
-        whole = dnslib.DNSRecord.parse(answer.to(parsed(one), one, over_tcp))
+        whole = dnslib.DNSRecord.parse(answer.for_client(parsed(one), one, over_tcp))
         assert (whole.header.tc, len(whole.rr)) == (0, 60)
 
 
@@ -111,7 +111,7 @@ def test_edns_is_between_neighbours() -> None:
     asked = dnslib.DNSRecord.parse(upstream.question(parsed(raw), raw, 99))
     (opt,) = asked.ar
     assert (asked.header.id, opt.edns_len, opt.edns_do, opt.rdata) == (99, m.EDNS_SIZE, 1, [])
-    answer = dnslib.DNSRecord.parse(read(answered(raw, a(30), opt=True)).to(parsed(raw), raw, False))
+    answer = dnslib.DNSRecord.parse(read(answered(raw, a(30), opt=True)).for_client(parsed(raw), raw, False))
     (opt,) = answer.ar
     assert (opt.edns_len, opt.edns_do, opt.rdata[0].code) == (m.EDNS_SIZE, 1, 15)  # why it failed stays (RFC 8914)
     plain = query()
@@ -149,14 +149,14 @@ def test_damaged_answers(damage: list[tuple[int, int]], length: int) -> None:
     for piece in (bytes(message), bytes(message[: max(12, length)])):
         try:
             answer = read(piece)
-        except m.Malformed:
+        except m.MalformedDns:
             continue
         for age in (None, 3):
-            assert answer.to(parsed(raw), raw, False, age)[:2] == raw[:2]
+            assert answer.for_client(parsed(raw), raw, False, age)[:2] == raw[:2]
 
 
-def kept(size: int = 100, lifetime: int = 30) -> Answer:
-    return Answer(bytes(size), (), lifetime)
+def kept(size: int = 100, lifetime: int = 30) -> UpstreamAnswer:
+    return UpstreamAnswer(bytes(size), (), lifetime)
 
 
 def test_the_cache_forgets_in_time() -> None:
@@ -193,5 +193,5 @@ def test_the_cache_is_bounded_and_keeps_what_is_asked_for() -> None:
 def test_an_error_without_a_question_says_only_that() -> None:
     error = struct.pack("!6H", 5, 0x8181, 0, 0, 0, 0)
     answer = read(error)
-    assert answer.to(parsed(RAW), RAW, False)[:4] == RAW[:2] + b"\x81\x81"
+    assert answer.for_client(parsed(RAW), RAW, False)[:4] == RAW[:2] + b"\x81\x81"
     assert (answer.rcode, answer.lifetime) == (1, 0)

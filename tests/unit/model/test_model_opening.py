@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.control import capabilities
 from appswitch.dns import message as m
-from appswitch.dns.answers import Expecting, Forward, Linked, decide
+from appswitch.dns.answers import Forward, WithAliases, WithExpectedNames, decide
 from appswitch.model import http_errors
 from appswitch.model.http_host import MAX_HEAD, BadRequest, host_of
 from appswitch.model.identity import Refusal
@@ -112,7 +112,7 @@ class Names:
 
 def test_dns_follows_links():
     links = {"pay": "pay.shop", "db": "db.shop", "soon": "soon.shop"}
-    directory = Linked(Expecting(Names(), {"soon.shop": "10.0.0.4"}), links)
+    directory = WithAliases(WithExpectedNames(Names(), {"soon.shop": "10.0.0.4"}), links)
 
     def ask(name, kind=m.A):
         query = m.HEADER.pack(1, 0, 1, 0, 0, 0) + m.name(name.encode().split(b".")) + bytes([0, kind, 0, m.IN])

@@ -33,12 +33,12 @@ class Simulated(GatewayDialer):
         self.took = round(self.now - self.zero, 6)  # the start is the real clock's, so rounding errors vary
 
     def _open(self):
-        return self.replied(egress.GatewayReply(egress.ACKNOWLEDGED, "", 2))
+        return self.on_reply(egress.GatewayReply(egress.ACKNOWLEDGED, "", 2))
 
     def _is_ready(self):
         since, code = self.gateways[self.row.instance]
         last_syn = self.started_at + int(self.now - self.started_at)
-        return last_syn - self.zero >= since and self.replied(egress.GatewayReply(code, "", 2))
+        return last_syn - self.zero >= since and self.on_reply(egress.GatewayReply(code, "", 2))
 
     def _abort(self, error):
         pass
@@ -62,7 +62,7 @@ class Simulated(GatewayDialer):
 )
 def test_only_a_gateway_that_is_at_fault_is_left(gateways, winner, is_new_home, blamed):
     dialer = Simulated(*gateways)
-    assert (dialer.state, dialer.row.host, dialer.is_new_home) == (State.CONNECTED, winner, is_new_home)
+    assert (dialer.state, dialer.row.host, dialer.should_keep_gateway) == (State.CONNECTED, winner, is_new_home)
     assert list(dialer.hosts.silent()) == [endpoint(ROWS[n]) for n in blamed]
 
 

@@ -38,9 +38,11 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
             )
     text = ""
     try:
-        text = Path(resolv_conf.HOST).read_text(errors="replace")
+        text = Path(resolv_conf.HOST_PATH).read_text(errors="replace")
     except OSError as error:
-        yield Finding(NOTE, f"{resolv_conf.HOST} cannot be read ({error.strerror})", "add a DNS server to that file")
+        yield Finding(
+            NOTE, f"{resolv_conf.HOST_PATH} cannot be read ({error.strerror})", "add a DNS server to that file"
+        )
     configured = facts.settings.upstreams if facts.settings else ()
     for family, address in [*map(resolv_conf.parse_server, configured)] or resolv_conf.parse(text).servers:
         try:
@@ -54,7 +56,7 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
             yield Finding(
                 NOTE,
                 f"the DNS server {address[0]}, for outside names, does not answer ({error.strerror or error})",
-                f"correct {'the setting resolver' if configured else resolv_conf.HOST}",
+                f"correct {'the setting resolver' if configured else resolv_conf.HOST_PATH}",
             )
 
 

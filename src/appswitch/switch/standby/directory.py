@@ -81,7 +81,7 @@ class StandbyDirectory:
         """Move the mounted inodes into a new switch's run directory, keeping its contents. Raises OSError on
         failure.
         """
-        resolv_conf.write_over(self.run_dir.resolv_conf, Path(switch.resolv_conf).read_text())
+        resolv_conf.overwrite(self.run_dir.resolv_conf, Path(switch.resolv_conf).read_text())
         os.replace(self.run_dir.resolv_conf, switch.resolv_conf)
         aside = f"{self.run_dir}/aside"
         for name in os.listdir(switch.stats):

@@ -93,7 +93,7 @@ def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, Note] | None:
         events = handoff.poll_now(sock.fileno())  # poll first, because the listener may be blocking
         if not events:
             return None
-        if events & handoff.SHUT:
+        if events & handoff.SHUTDOWN_EVENTS:
             raise ShutDown
         try:
             fd = _accept(sock) if worker.alone else _accept_with_timeout(sock)

@@ -62,7 +62,11 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
             family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM
         ):
             existing = worker.listeners.get(cookie)
-            if existing is not None and existing.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUT:
+            if (
+                existing is not None
+                and existing.native >= 0
+                and handoff.poll_now(sock.fileno()) & handoff.SHUTDOWN_EVENTS
+            ):
                 _listen_again(worker, program, call, sock, existing, backlog)
                 return
             # The kernel must not continue the call, because the descriptor could be swapped for a host's socket.

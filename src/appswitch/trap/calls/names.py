@@ -9,7 +9,7 @@ import errno
 from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
-from appswitch.peer.tcp import is_under_way
+from appswitch.peer.tcp import is_connecting
 from appswitch.table.ends import UNIX
 from appswitch.trap.lost_ends import end_or_placeholder
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
@@ -44,7 +44,7 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
             raise Failure(errno.ENOTCONN)
         connected = end is None or end.kind == UNIX or _is_connected(sock)
         if not connected and (pending := worker.background.get(cookie) or worker.remote_connects.get(cookie)):
-            connected = pending.promised and is_under_way(sock)
+            connected = pending.promised and is_connecting(sock)
     finally:
         release(sock)
     if end is None:

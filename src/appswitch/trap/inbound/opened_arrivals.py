@@ -23,7 +23,7 @@ from appswitch.model.opening import Opening
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import END_AT_CLOSE, reset_when_lost, socket_of
+from appswitch.peer.tcp import END_AT_CLOSE, reset_on_close, socket_of
 from appswitch.table.ends import INGRESS
 from appswitch.trap.inbound.ingress_delivery import deliver
 from appswitch.trap.worker import Worker
@@ -186,7 +186,7 @@ class OpenedArrivals:
             return Note(INGRESS, peer, client.port, own, row.port)
 
         balancer = self._worker.balancer
-        reset_when_lost(client.sock)  # accept() undoes this
+        reset_on_close(client.sock)  # accept() undoes this
         while ordered := balancer.order_for(opening.nearest(rows, client.address), client.address):
             balancer.count(ordered)
             if (full := deliver(self._worker, client.sock, client.address, ordered, note_for)) != []:

@@ -28,7 +28,7 @@ from appswitch.model.exposure import LISTEN_WARNING_DELAY, PublishedSocket, serv
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import reset, reset_when_lost, socket_of
+from appswitch.peer.tcp import reset, reset_on_close, socket_of
 from appswitch.table.ends import INGRESS
 from appswitch.trap.inbound import engine_ports
 from appswitch.trap.inbound.ingress_delivery import deliver
@@ -214,7 +214,7 @@ class PublishedPorts:
 
     def _on_accept(self, worker: Worker, published: PublishedPort, fd: int, address: tuple[str, int]) -> None:
         sock = socket_of(fd)
-        reset_when_lost(sock)
+        reset_on_close(sock)
         self._admit(worker, published, (sock, address[0], address[1]))
 
     def _admit(self, worker: Worker, published: PublishedPort, accepted: AcceptedClient) -> bool:

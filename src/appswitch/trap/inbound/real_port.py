@@ -22,8 +22,8 @@ from appswitch.linux.view import view
 from appswitch.model.address import pack, show
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.listening import OVERLAP, enters_tunnel, listen
-from appswitch.peer.replay_windows import LastingWindows
+from appswitch.peer.listening import TUNNEL_OVERLAP, enters_tunnel, listen
+from appswitch.peer.replay_windows import PersistentWindows
 from appswitch.peer.tcp import reset
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -79,19 +79,23 @@ class RealPorts:
             epoch = os.urandom(EPOCH_SIZE)
             listener.row = replace(listener.row, epoch=epoch)
             _forget_windows(listener)
-            listener.windows = LastingWindows.begin(epoch)
+            listener.windows = PersistentWindows.create(epoch)
 
     def inherit(self, listener: Listener, stored: list[int]) -> None:
         """Take over the socket and the replay windows that the previous worker had in a cluster."""
         if stored:
             listener.real, memory = stored
-            listener.windows = LastingWindows(memory)
+            listener.windows = PersistentWindows(memory)
 
     def resume(self, listener: Listener) -> None:
         """Watch an inherited port, or reopen it if other hosts can no longer reach it there."""
         windows = listener.windows
-        if isinstance(windows, LastingWindows) and windows.epoch == listener.row.epoch and self._is_current(listener):
-            windows.let_go()
+        if (
+            isinstance(windows, PersistentWindows)
+            and windows.epoch == listener.row.epoch
+            and self._is_current(listener)
+        ):
+            windows.close_fd()
             self._watch(listener)
         else:
             self.reopen(listener)
@@ -142,19 +146,19 @@ class RealPorts:
         Both ports accept the same headers for a while, so that no connect fails.
         """
         node, row, windows = self._hosts.node, listener.row, listener.windows
-        if not (isinstance(windows, LastingWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
+        if not (isinstance(windows, PersistentWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
             return False
         if (opened := listen(node, listener.family)) is None:
             return False
         real, address = opened
         listener.windows = windows.copy()
-        windows.let_go()
+        windows.close_fd()
         listener.former = listener.acceptor or self._new_acceptor(listener)  # an inherited port has no acceptor yet
         listener.former.start()
         listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
         listener.real = real.detach()
         self._watch(listener)
-        self._events.call_later(OVERLAP, lambda: self._close_former(listener))
+        self._events.call_later(TUNNEL_OVERLAP, lambda: self._close_former(listener))
         return True
 
     def close(self, listener: Listener) -> None:
@@ -192,8 +196,8 @@ def _without_scope(address: str) -> bytes:
 
 
 def _forget_windows(listener: Listener) -> None:
-    if isinstance(listener.windows, LastingWindows):
-        listener.windows.let_go()
+    if isinstance(listener.windows, PersistentWindows):
+        listener.windows.close_fd()
         listener.windows = Windows()
 
 

@@ -41,8 +41,8 @@ def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
 def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
     """Pass two sockets to the gateway process, and close them here. The standby has no gateway, so it resets them."""
     if worker.splices is None:
-        tcp.reset_when_lost(near)
-        tcp.reset_when_lost(far)
+        tcp.reset_on_close(near)
+        tcp.reset_on_close(far)
     else:
         worker.splices.send(messages.Splice(near.fileno(), far.fileno()))
         worker.counters.add("fallback")
@@ -89,7 +89,7 @@ class KernelListener:
     def _dial(self, near: _socket.socket, note: Note) -> None:
         """Connect to the real listener from a random loopback address, so that TIME_WAIT never exhausts the ports."""
         worker, arrivals, source = self._worker, self._hooks.arrivals, b"\x7f" + os.urandom(2) + b"\2"
-        tcp.reset_when_lost(near)
+        tcp.reset_on_close(near)
         far = _socket.socket(socket.AF_INET, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
         far.bind((socket.inet_ntoa(source), 0))
         caller = layout.CALLER.pack(source, far.getsockname()[1], self.port)
@@ -97,7 +97,7 @@ class KernelListener:
         arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
 
         def finish() -> None:
-            connected = not (self._detached() or tcp.is_under_way(far) or tcp.has_failed(far))
+            connected = not (self._detached() or tcp.is_connecting(far) or tcp.has_failed(far))
             # If the listener was closed earlier, another process may own the port by now.
             if connected and layout.was_admitted(arrivals.get(caller)):
                 splice(worker, near, far)
@@ -115,7 +115,7 @@ class KernelListener:
                 self._acceptor.start()
 
         far.connect_ex(("127.0.0.1", self.port))
-        if tcp.is_under_way(far):
+        if tcp.is_connecting(far):
             self._dialing += 1
             stop = worker.wait(far, select.EPOLLOUT, on_done, LAST_TIMEOUT, on_done)
         else:

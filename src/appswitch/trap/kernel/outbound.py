@@ -95,7 +95,7 @@ class _FallbackConnect(DetachedConnect):
             with dns_delivery(self.program, self.end.peer[0]) as deliver:
                 deliver(self._near.fileno(), self._note)
         except (Failure, OSError):
-            tcp.reset_when_lost(self._near)
+            tcp.reset_on_close(self._near)
         self._near.close()
 
     def _connect_to_service(self, reach: Reach) -> None:
@@ -133,7 +133,7 @@ class _FallbackConnect(DetachedConnect):
 
         def on_done() -> None:
             stop()
-            finish(errno.ETIMEDOUT if tcp.is_under_way(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
+            finish(errno.ETIMEDOUT if tcp.is_connecting(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
 
         try:
             sock = self.new_socket(socket.AF_INET if is_v4(destination) else socket.AF_INET6)

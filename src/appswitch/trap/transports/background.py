@@ -122,9 +122,9 @@ class BackgroundConnect(DetachedConnect):
             return
         with closing(sock):
             try:
-                if not tcp.is_under_way(sock):
+                if not tcp.is_connecting(sock):
                     raise ConnectionAbortedError  # timed out, shut down, or cut by a policy
-                tcp.reset_when_lost(self._peer)  # if this worker dies, the program must not see a clean end
+                tcp.reset_on_close(self._peer)  # if this worker dies, the program must not see a clean end
                 self._readers = self._finder.readers()  # read them now, because connecting wakes them briefly
                 placeholder.connect(sock, self._peer)
             except OSError:
@@ -196,7 +196,7 @@ class BackgroundConnect(DetachedConnect):
     def connect_again(self, attempt: Attempt) -> bool:
         """Answer or park another connect(). Returns False if the socket's own state gives the answer."""
         program, call, sock = attempt.program, attempt.call, attempt.sock
-        if self.state is BackgroundState.PENDING and tcp.is_under_way(sock):
+        if self.state is BackgroundState.PENDING and tcp.is_connecting(sock):
             if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
                 raise Failure(errno.EALREADY)
             self._park(program, call, deadline_of(sock, socket.SO_SNDTIMEO))
@@ -252,7 +252,7 @@ class BackgroundConnect(DetachedConnect):
             if cookie_of(attempt.sock) != self.end.cookie:
                 raise Failure(errno.EBADF)  # another thread has replaced the descriptor
             if not self.connect_again(attempt):
-                if tcp.has_failed(attempt.sock) or tcp.is_under_way(attempt.sock):
+                if tcp.has_failed(attempt.sock) or tcp.is_connecting(attempt.sock):
                     raise Failure(errno.ECONNABORTED)
                 program.reply(call)
 
@@ -268,7 +268,7 @@ class BackgroundConnect(DetachedConnect):
             return
         if self.state is BackgroundState.PENDING and (sock := self._copy()) is not None:
             with closing(sock):
-                if tcp.is_under_way(sock):
+                if tcp.is_connecting(sock):
                     self._timer.start(CHECK_INTERVAL)
                     return
         self.close()

@@ -63,7 +63,7 @@ class GatewayConnect(GatewayDialer):
         elif self.reply.rule:
             self._deny(self.reply.rule)
         else:
-            if self.is_new_home:
+            if self.should_keep_gateway:
                 self._worker.egress_gateways.choose(connect.program.number, connect.end.peer[0], self.row)
             if code or not (code := self._check_policy()):
                 self._record(self._flow.ended(code))
@@ -109,7 +109,7 @@ class GatewayConnect(GatewayDialer):
             if (reply := egress.read_reply(data)) is None:
                 return False
             sock.recv(reply.size)
-            if self.replied(reply):
+            if self.on_reply(reply):
                 return True
         raise ConnectionResetError(errno.ECONNRESET, os.strerror(errno.ECONNRESET))
 

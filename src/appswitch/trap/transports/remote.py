@@ -28,7 +28,7 @@ from appswitch.model.routing.decision import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
-from appswitch.peer.tcp import has_failed, is_under_way
+from appswitch.peer.tcp import has_failed, is_connecting
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.handshakes import Handshake
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
@@ -145,7 +145,7 @@ def follow(
     nonblocking: bool,
 ) -> None:
     """Answer or park a call whose program has the socket, and track the connect if it may need a failover."""
-    if (dialer.more or (nonblocking and dialer.should_sample())) and is_under_way(sock):
+    if (dialer.more or (nonblocking and dialer.should_sample())) and is_connecting(sock):
         worker.remote_connects.add(end.cookie, dialer, SocketFinder.of_call(program, call, sock).copy)
     if nonblocking:
         dialer.record(0)  # usually the outcome is never checked again
@@ -220,7 +220,7 @@ def _install(attempt: Attempt, dialer: RemoteConnect, new: _socket.socket, note:
 def _wait_or_answer(
     worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
-    if is_under_way(sock):
+    if is_connecting(sock):
         _wait_for_answer(worker, program, call, dialer, sock, end)
     else:
         worker.remote_connects.forget(end.cookie)
@@ -358,7 +358,7 @@ def answer_error(
     code = dialer.code
     try:
         if dialer.state is not State.FAILED:
-            if not (dialer.attempts > 1 if is_under_way(ours) else has_failed(ours) and dialer.more):
+            if not (dialer.attempts > 1 if is_connecting(ours) else has_failed(ours) and dialer.more):
                 _settle(worker, cookie, ours, dialer)  # the program asks too early, or the kernel's answer is final
                 return False
             outcome = dialer.check(ours)
@@ -392,7 +392,7 @@ def _copy(dialer: RemoteConnect, sock: _socket.socket) -> _socket.socket:
 
 def _settle(worker: Worker, cookie: int, sock: _socket.socket, dialer: RemoteConnect) -> None:
     """Stop tracking a connect that has finished."""
-    if is_under_way(sock):
+    if is_connecting(sock):
         return
     worker.remote_connects.forget(cookie)
     if not has_failed(sock):
@@ -411,7 +411,7 @@ def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Bor
         raise Failure(errno.EALREADY)
     ours = _copy(dialer, sock)
     try:
-        if dialer.state is not State.FAILED and not is_under_way(ours) and not (has_failed(ours) and dialer.more):
+        if dialer.state is not State.FAILED and not is_connecting(ours) and not (has_failed(ours) and dialer.more):
             _settle(worker, end.cookie, ours, dialer)
             return False
         outcome = dialer.check(ours)
