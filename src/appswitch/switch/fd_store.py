@@ -25,8 +25,12 @@ from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
 #: The format of these documents, and of everything in the run directory that outlives a process: the table, `state/`,
-#: `stats/`, and the connections in listeners' queues. A version that writes what its predecessor could not increments
-#: it.
+#: `stats/`, and the connections in listeners' queues. Increment it when the previous version could not read them.
+#: 2: a queued connection may contain one byte of ours (peer/handoff.py).
+#: 3: programs have health checks and publish at gateways; the table has records, marks and a policy.
+#: 4: workers store an epoll for each server (trap/accepted_sockets.py).
+#: 5: programs have opened ports and links.
+#: 6: programs have generators other than seccomp.
 FORMAT = 6
 #: The earlier formats that this version can take over.
 EARLIER_FORMATS = (1, 2, 3, 4, 5)
