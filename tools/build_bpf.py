@@ -1,6 +1,6 @@
-"""Compiles the kernel trap generator's BPF programs, unless they are current. setup.py does so for wheels.
+"""Compiles the kernel trap generator's BPF programs, unless they are up to date. setup.py calls this for wheels.
 
-Without clang it builds nothing and succeeds: only `run --generator kernel` needs them, and says so.
+Without clang it builds nothing and succeeds: only `run --generator kernel` needs them, and it reports their absence.
 """
 
 import os

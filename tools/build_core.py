@@ -1,6 +1,6 @@
-"""Builds the compiled core in the checkout, unless the one that is there is current. setup.py takes its flags here.
+"""Builds the compiled core (the C extension) in the checkout, unless it is up to date. setup.py imports the flags.
 
-Without a C compiler or Python's headers it says so and succeeds: AppSwitch works without the core.
+Without a C compiler or Python's headers it prints a warning and succeeds: AppSwitch works without the core.
 """
 
 import os
@@ -27,10 +27,10 @@ _HEADERS = sysconfig.get_path("include")
 
 
 def build(target: Path, sources: Iterable[Path] = SOURCES, flags: Iterable[str] = ("-O2",)) -> None:
-    """CalledProcessError when the compiler fails. A switch that has the old file loaded keeps it."""
+    """Replace `target` atomically, so a running switch is unaffected. Raises CalledProcessError if compiling fails."""
     new = target.with_suffix(".new")
-    places = ["-isystem", _HEADERS, "-I", str(core.SOURCES)]
-    subprocess.run([*COMPILER, "-shared", "-fPIC", "-g", *FLAGS, *flags, *places, "-o", new, *sources], check=True)
+    includes = ["-isystem", _HEADERS, "-I", str(core.SOURCES)]
+    subprocess.run([*COMPILER, "-shared", "-fPIC", "-g", *FLAGS, *flags, *includes, "-o", new, *sources], check=True)
     new.chmod(0o755)
     new.replace(target)
 

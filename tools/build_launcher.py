@@ -1,6 +1,6 @@
 """Builds the compiled launcher into this virtual environment, and makes it the interpreter of `appswitch` there.
 
-Without a C compiler it says so and succeeds: Python then starts all programs.
+Without a C compiler it prints a warning and succeeds: Python then starts all programs.
 With a path as its argument, it only builds the launcher there, or fails.
 """
 
@@ -14,12 +14,12 @@ from pathlib import Path
 from appswitch.launch import launcher
 
 _FLAGS = ("-std=gnu11", "-Os", "-static", "-s", "-fstack-protector-strong", "-Wall", "-Wextra", "-Wconversion")
-#: Bytes of a script's first line that the kernel reads.
+#: The kernel reads at most this many bytes of a script's shebang line.
 _MAX_LINE = 255
 
 
 def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
-    """Raises OSError or CalledProcessError."""
+    """Compile the launcher to `target`. Raises OSError or CalledProcessError if that fails."""
     new, sources = target.with_suffix(".new"), sorted(launcher.SOURCES.glob("*.c"))
     compiler = shlex.split(os.environ.get("CC") or "cc")
     subprocess.run([*compiler, *flags, f'-DBUILD_ID="{launcher.build_id()}"', "-o", new, *sources], check=True)
@@ -28,7 +28,7 @@ def build(target: Path, flags: Iterable[str] = _FLAGS) -> None:
 
 
 def install(script: Path) -> None:
-    """Raises OSError or CalledProcessError, and then Python is the script's interpreter."""
+    """Put the launcher in the shebang line. Raises OSError or CalledProcessError on failure, leaving Python there."""
     program = script.with_name(launcher.NAME)
     first, rest = script.read_bytes().split(b"\n", 1)
     python = first.removeprefix(b"#!")
@@ -38,7 +38,7 @@ def install(script: Path) -> None:
         python = python.partition(b" ")[2]
         _replace(script, b"#!%b\n%b" % (python, rest))
     line = b"#!%b %b" % (bytes(program), python)
-    if len(line) > _MAX_LINE or len(line.split()) != 2 or python == b"/bin/sh":  # pip's way around such paths
+    if len(line) > _MAX_LINE or len(line.split()) != 2 or python == b"/bin/sh":  # pip uses /bin/sh for such paths
         raise OSError(f"the path of {script.parent} is too long for a script's first line, or contains a space")
     if not launcher.is_current(program):
         build(program)

@@ -1,6 +1,6 @@
-"""Builds the two static programs of the container runtime, unless they are current. setup.py does so for wheels.
+"""Builds the container runtime's two static programs, unless they are up to date. setup.py calls this for wheels.
 
-Without a C compiler it says so and succeeds: all but containers works without them.
+Without a C compiler it prints a warning and succeeds: only containers need them.
 """
 
 import os

@@ -1,4 +1,4 @@
-"""Writes docs/cli.md from the commands' own definitions. Run it by `make cli-reference`."""
+"""Generates docs/cli.md from the command definitions. Run it with `make cli-reference`."""
 
 from importlib import import_module
 from pathlib import Path

@@ -2,15 +2,15 @@
 # Install the Debian packages named on the command line, or those of `make test` (--for-quick-tests) or of all
 # tests (--for-tests).
 #
-# Only what is missing is installed, and only by root or through a sudo that asks no password.  What stays missing is
-# named on standard output, one line; everything said to a person goes to standard error.  Services that come with a
+# Only missing packages are installed, and only as root or through passwordless sudo.  Packages that remain missing
+# are listed on one line of standard output; all messages go to standard error.  Services that come with a
 # package are neither started nor left enabled.
 #
-# Exit status: 0 also when something was left out for want of privilege, 1 when an installation was tried and failed.
+# Exit status: 1 if an installation failed; otherwise 0, even if packages were skipped for lack of privileges.
 set -euo pipefail
 PATH=$PATH:/usr/local/sbin:/usr/sbin:/sbin
 
-# A package, and the command that makes it unnecessary when it came from somewhere else (-: only the package will do).
+# Each line has a package, and a command whose presence makes the package unnecessary ("-" if there is none).
 for_tests='
 nginx-light     nginx
 redis-server    redis-server
@@ -74,9 +74,9 @@ present() {
 
 has_service() { [[ -e /lib/systemd/system/$1.service || -e /etc/init.d/$1 ]]; }
 
-# Renews apt's lists; an update may fail where the lists that are here suffice.  Another apt-get that does so just now is
-# waited for, at most five minutes, for unlike dpkg's lock that of the lists makes apt-get fail at once.
-renew() {
+# Update apt's lists, ignoring failure because the existing lists may suffice.  Wait up to five minutes for another
+# apt-get: it waits for dpkg's lock by itself, but fails immediately if the lists are locked.
+update_lists() {
   local try
   for try in {1..30}; do
     apt-get "${options[@]}" update >"$log" 2>&1 || true
@@ -100,25 +100,25 @@ install_quietly() {
     has_service "$service" || new_services+=("$service")
   done
   if [[ ! -e $policy ]]; then
-    # Asked by invoke-rc.d and by deb-systemd-invoke before they start anything: 101 is "forbidden".
+    # invoke-rc.d and deb-systemd-invoke run this before they start a service: 101 means "forbidden".
     made_policy=$policy
     printf '#!/bin/sh\nexit 101\n' >$policy
     chmod 755 $policy
   fi
   export DEBIAN_FRONTEND=noninteractive
   options=(-qq -o DPkg::Lock::Timeout=300 -o Dpkg::Use-Pty=0)
-  renew
+  update_lists
   local package known=() try
   for package in "$@"; do
     if apt-cache show "$package" >/dev/null 2>&1; then known+=("$package"); else echo "Not in this release: $package"; fi
   done
   [[ ${#known[@]} -gt 0 ]] || return 0
-  # Again, should the network fail for a while, the mirror change just now, or an installation have been killed.
+  # Retry, in case the network fails briefly, the mirror is being updated, or an earlier installation was killed.
   for try in {1..3}; do
     apt-get "${options[@]}" install --yes --no-install-recommends "${known[@]}" >>"$log" 2>&1 && break
     [[ $try -lt 3 ]] || { cat "$log"; return 1; }
     sleep 10
-    renew
+    update_lists
     dpkg --configure -a </dev/null >>"$log" 2>&1 || true
   done
   for service in ${new_services[@]+"${new_services[@]}"}; do
@@ -147,14 +147,14 @@ elif [[ ${1:-} == --for-quick-tests ]]; then
 else
   wanted=("$@")
 fi
-look() {
+find_missing() {
   local package
   missing=()
   for package in "${wanted[@]}"; do
     present "$package" || missing+=("$package")
   done
 }
-look
+find_missing
 [[ ${#missing[@]} -gt 0 ]] || exit 0
 
 if ! command -v apt-get >/dev/null; then
@@ -166,7 +166,7 @@ elif [[ $EUID -eq 0 ]] || sudo -n true 2>/dev/null; then
   say "Installing${sudo[*]:+ with sudo}: ${missing[*]}"
   "${sudo[@]}" bash "$0" --as-root "${missing[@]}" </dev/null ||
     { say "Could not install ${missing[*]}: see above."; exit 1; }
-  look
+  find_missing
   [[ ${#missing[@]} -eq 0 ]] || echo "${missing[*]}"
 else
   say "Left out, because installing needs root: ${missing[*]}"

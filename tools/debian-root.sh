@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Make a Debian system in a folder, unless it is there (as root).  The packages come from the mirror that apt uses here.
+# Create a Debian root file system in a folder, unless it exists.  Needs root.  Uses this host's apt mirror.
 #
 #   debian-root.sh FOLDER RELEASE                          a bare system, by debootstrap
 #   debian-root.sh FOLDER RELEASE ARCHITECTURE PACKAGE...  these packages, only unpacked: that works for any processor
@@ -18,6 +18,6 @@ fi
 echo "Making $folder" >&2
 rm -rf --one-file-system "$folder" "$folder.made"
 mkdir -p "$folder"
-# What the tools mount goes with the namespace, however they end.
+# The mount namespace removes the tools' mounts, even if the tools crash.
 unshare --mount "${command[@]}" "$release" "$folder" "$mirror" >"$folder.log" 2>&1 || { tail "$folder.log" >&2; exit 1; }
 echo "${*:2}" >"$folder.made"

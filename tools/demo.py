@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""The main job on real programs: `make demo`.
+"""`make demo`: shows naming, access control and load balancing with real programs.
 
-Two web servers and some clients run under a switch of the demo's own, in a run directory of its own. What is
-promised is checked; the exit status is 0 only when all of it was so.
+Two web servers and some clients run under a private switch (the AppSwitch daemon) with a temporary run directory. The
+demo checks each result, and exits with 0 only if all checks pass.
 """
 
 import json
@@ -16,40 +16,40 @@ from contextlib import ExitStack
 from pathlib import Path
 
 APPSWITCH = Path(sys.executable).with_name("appswitch")
-DEADLINE = 300.0
+TIMEOUT = 300.0
 BOLD, PLAIN = ("\x1b[1m", "\x1b[0m") if sys.stdout.isatty() else ("", "")
 
 
-class Broken(Exception):
-    """Something was not as promised; the text says what."""
+class CheckFailed(Exception):
+    """A check of the demo failed."""
 
 
-def say(text: str) -> None:
+def heading(text: str) -> None:
     print(f"\n{BOLD}{text}{PLAIN}", flush=True)
 
 
-def show(argv: list[str], ending: str = "") -> None:
+def print_command(argv: list[str], ending: str = "") -> None:
     print("  $ " + shlex.join(["appswitch", *argv]) + ending, flush=True)
 
 
-def indent(text: str) -> None:
+def print_indented(text: str) -> None:
     for line in text.splitlines():
         print("    " + line, flush=True)
 
 
 def appswitch(*argv: str) -> subprocess.CompletedProcess[str]:
-    """Run an appswitch command to its end and show it with what it says."""
-    show(list(argv))
+    """Run an appswitch command to completion, and print it with its output."""
+    print_command(list(argv))
     result = subprocess.run(
-        [APPSWITCH, *argv], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=DEADLINE
+        [APPSWITCH, *argv], stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=TIMEOUT
     )
-    indent(result.stdout + result.stderr)
+    print_indented(result.stdout + result.stderr)
     return result
 
 
-def promise(kept: bool, text: str) -> None:
-    if not kept:
-        raise Broken(text)
+def check(passed: bool, text: str) -> None:
+    if not passed:
+        raise CheckFailed(text)
     print(f"  ok: {text}", flush=True)
 
 
@@ -60,7 +60,7 @@ class Web:
         (directory / "index.html").write_text(f"hello from web server {number}\n")
         argv = ["run", "--name", "web", "--tag", "group=1", "--balance", "round-robin"]
         argv += ["--", "python3", "-m", "http.server", "80"]
-        show(argv, " &")
+        print_command(argv, " &")
         self._log = directory.with_suffix(".log")
         with self._log.open("w") as log:
             self._process = subprocess.Popen(
@@ -68,100 +68,100 @@ class Web:
             )
 
     def await_instances(self, count: int) -> None:
-        """Wait until the service table has so many instances of web."""
-        deadline = time.monotonic() + DEADLINE
+        """Wait until the service table has at least `count` instances of web."""
+        deadline = time.monotonic() + TIMEOUT
         while True:
             if self._process.poll() is not None:
-                raise Broken(f"the web server ended by itself:\n{self._log.read_text()}")
-            found = subprocess.run(
-                [APPSWITCH, "services", "-o", "json"], capture_output=True, text=True, timeout=DEADLINE
+                raise CheckFailed(f"the web server ended by itself:\n{self._log.read_text()}")
+            result = subprocess.run(
+                [APPSWITCH, "services", "-o", "json"], capture_output=True, text=True, timeout=TIMEOUT
             )
-            if found.returncode == 0:
-                rows = [row for row in json.loads(found.stdout) if (row["name"], row["port"]) == ("web", 80)]
+            if result.returncode == 0:
+                rows = [row for row in json.loads(result.stdout) if (row["name"], row["port"]) == ("web", 80)]
                 if len(rows) >= count:
                     return
             if time.monotonic() > deadline:
-                raise Broken(f"web does not serve after {DEADLINE:g} s:\n{self._log.read_text()}{found.stderr}")
+                raise CheckFailed(f"web does not serve after {TIMEOUT:g} s:\n{self._log.read_text()}{result.stderr}")
             time.sleep(0.02)
 
     def stop(self) -> None:
         self._process.terminate()
-        self._process.wait(DEADLINE)
+        self._process.wait(TIMEOUT)
 
 
 def clean_up(run_dir: Path) -> None:
-    """Take the switch down if the demo has not; without a word, as nobody may be listening any more."""
+    """Stop the switch if it is still up. Print nothing, because standard output may be closed."""
     if run_dir.exists():
-        subprocess.run([APPSWITCH, "down", "--force"], capture_output=True, timeout=DEADLINE)
+        subprocess.run([APPSWITCH, "down", "--force"], capture_output=True, timeout=TIMEOUT)
 
 
 def diagnose() -> None:
     """Print the problems that `appswitch doctor` finds, with their fixes."""
-    done = subprocess.run([APPSWITCH, "doctor", "-o", "json"], capture_output=True, text=True, timeout=DEADLINE)
+    done = subprocess.run([APPSWITCH, "doctor", "-o", "json"], capture_output=True, text=True, timeout=TIMEOUT)
     problems = [row for row in json.loads(done.stdout or "[]") if row["state"] == "problem"]
     for text, fix in dict.fromkeys((row["text"], row["mend"]) for row in problems):
         print(f"\n`appswitch doctor` found a problem: {text}" + (f"\nFix: {fix}" if fix else ""), file=sys.stderr)
     print(done.stderr, end="", file=sys.stderr)
 
 
-def demo(base: Path, cleaning: ExitStack) -> None:
+def demo(base: Path, cleanup: ExitStack) -> None:
     curl = ["--", "curl", "--silent", "--show-error", "--max-time", "60", "http://web/"]
     sites = [base / f"site{number}" for number in (1, 2)]
     for site in sites:
         site.mkdir()
 
-    say("A web server gets a name, an address and port 80 of its own. No root, no daemon, no container:")
+    heading("A web server gets a name, an address and port 80 of its own. No root, no daemon, no container:")
     first = Web(1, sites[0])
-    cleaning.callback(first.stop)
+    cleanup.callback(first.stop)
     first.await_instances(1)
     appswitch("services")
 
-    say("A client of the same group finds it by name:")
+    heading("A client of the same group finds it by name:")
     answer = appswitch("run", "--tag", "group=1", *curl)
-    promise(answer.stdout == "hello from web server 1\n", "curl has the page")
+    check(answer.stdout == "hello from web server 1\n", "curl has the page")
 
-    say("A client of another group does not get in, and the switch says why:")
+    heading("A client of another group does not get in, and the switch says why:")
     refused = appswitch("run", "--tag", "group=2", *curl)
-    promise(refused.returncode == 7, "curl could not connect (its exit code 7)")
+    check(refused.returncode == 7, "curl could not connect (its exit code 7)")
     denials = appswitch("denials")
-    promise("web" in denials.stdout and "group" in denials.stdout, "the denial names the service and the rule")
+    check("web" in denials.stdout and "group" in denials.stdout, "the denial names the service and the rule")
 
-    say("The same name and port again: a second instance, and the switch balances between the two:")
+    heading("The same name and port again: a second instance, and the switch balances between the two:")
     second = Web(2, sites[1])
-    cleaning.callback(second.stop)
+    cleanup.callback(second.stop)
     second.await_instances(2)
     answers = [appswitch("run", "--tag", "group=1", *curl).stdout for _ in range(4)]
-    promise(sorted(set(answers)) == [f"hello from web server {n}\n" for n in (1, 2)], "both servers answered")
+    check(sorted(set(answers)) == [f"hello from web server {n}\n" for n in (1, 2)], "both servers answered")
 
-    say("What runs, and what it serves:")
-    promise(appswitch("ps").stdout.count("web") >= 2, "both servers are listed")
-    promise(appswitch("services").stdout.count("web") >= 2, "so are their services")
+    heading("What runs, and what it serves:")
+    check(appswitch("ps").stdout.count("web") >= 2, "both servers are listed")
+    check(appswitch("services").stdout.count("web") >= 2, "so are their services")
 
-    say("The programs end, then the switch:")
+    heading("The programs end, then the switch:")
     first.stop()
     second.stop()
-    promise(appswitch("down").returncode == 0, "the switch is down")
-    promise(not Path(os.environ["APPSWITCH_RUN_DIR"]).exists(), "nothing is left of it")
+    check(appswitch("down").returncode == 0, "the switch is down")
+    check(not Path(os.environ["APPSWITCH_RUN_DIR"]).exists(), "nothing is left of it")
 
 
 def main() -> int:
-    with tempfile.TemporaryDirectory(prefix="as-demo-", dir="/tmp") as temporary, ExitStack() as cleaning:
+    with tempfile.TemporaryDirectory(prefix="as-demo-", dir="/tmp") as temporary, ExitStack() as cleanup:
         base = Path(temporary)
         run_dir = base / "run"
         os.environ["APPSWITCH_RUN_DIR"] = str(run_dir)
         for variable in ("http_proxy", "all_proxy", "ALL_PROXY"):
             os.environ.pop(variable, None)
-        cleaning.callback(clean_up, run_dir)
+        cleanup.callback(clean_up, run_dir)
         try:
-            demo(base, cleaning)
-        except (Broken, subprocess.TimeoutExpired) as problem:
+            demo(base, cleanup)
+        except (CheckFailed, subprocess.TimeoutExpired) as problem:
             print(f"\nNot as promised: {problem}", file=sys.stderr)
             diagnose()
             return 1
         except KeyboardInterrupt:
             return 130
         except BrokenPipeError:
-            # The reader of our output is gone; Python would complain once more at exit.
+            # Our output pipe is closed. Redirect it, or Python would report the error again when it flushes at exit.
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
             return 1
     print("\nAll as promised.")

@@ -1,4 +1,4 @@
-"""Write the newest versions that pyproject.toml allows to requirements-dev.txt, for `make venv`: names and versions."""
+"""`make lock`: pins the newest versions that pyproject.toml allows in requirements-dev.txt, for `make venv`."""
 
 import json
 import subprocess
@@ -12,7 +12,7 @@ HEAD = """\
 
 
 def main() -> None:
-    # Nothing is installed; what is there already has no say.
+    # Only resolve the versions: install nothing, and ignore what is already installed.
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--dry-run"]
     command += ["--ignore-installed", "--report", "-", "--editable", ".[dev]"]
     done = subprocess.run(command, stdout=subprocess.PIPE, text=True)

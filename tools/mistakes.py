@@ -33,8 +33,8 @@ from typing import Any, NamedTuple
 ROOT = Path(__file__).resolve().parent.parent
 PACKAGE = Path("src/appswitch")
 RESULTS = ROOT / "build/mistakes.json"
-#: Kind → the share that must be noticed.
-WANTED = {"listed": 1.0, "security": 1.0, "general": 0.95}
+#: For each kind of mistake, the fraction that the tests must detect.
+REQUIRED_SHARE = {"listed": 1.0, "security": 1.0, "general": 0.95}
 
 _OPPOSITES = [
     (ast.Lt, ast.LtE),
@@ -47,8 +47,9 @@ _OPPOSITES = [
 ]
 _OPERATORS: dict[type, type] = {old: new for pair in _OPPOSITES for old, new in (pair, pair[::-1])}
 
-#: The copy takes the checkout's place, where its .venv expects it. What a run has started ends with this shell.
-_APART = """
+#: Runs pytest in isolation. The copy is mounted over the checkout, where its .venv expects it. All processes of a run
+#: end with this shell.
+_ISOLATED_PYTEST = """
 mount -t tmpfs tmp /tmp
 mount -t tmpfs -o mode=755 run /run
 mkdir -p "$0"
@@ -62,7 +63,7 @@ ulimit -d 4000000
 cd "$0"
 .venv/bin/python -m pytest -q -p pytest_timeout -p mistakes_plugin -p no:cacheprovider --tb=line "$@" || exit
 """
-#: For the copy's package. It needs no descriptor, and works in every process of a switch.
+#: Appended to the copy's __init__.py. It uses no file descriptor, so it works in every process of a switch.
 _MARK = """
 import os as _os
 def mark(number, mkdir=_os.mkdir):
@@ -77,7 +78,7 @@ Node = ast.expr | ast.stmt
 
 
 class Mistake(NamedTuple):
-    """A node of a source gets another text. `name` stays the same when lines move."""
+    """A mutation, as in mutation testing: `text` replaces an AST node. `name` stays the same when lines move."""
 
     name: str
     kind: str
@@ -87,8 +88,8 @@ class Mistake(NamedTuple):
     tests: list[str]
 
 
-def slips(node: ast.AST) -> Iterator[tuple[Node, str]]:
-    """The general mistakes that can be made here."""
+def general_mutations(node: ast.AST) -> Iterator[tuple[Node, str]]:
+    """Yield the general mutations of this node, each as the node to replace and its new text."""
     if isinstance(node, ast.If | ast.While | ast.IfExp):
         yield node.test, f"not ({ast.unparse(node.test)})"
     if isinstance(node, ast.Compare):
@@ -102,8 +103,8 @@ def slips(node: ast.AST) -> Iterator[tuple[Node, str]]:
         yield node, "pass"
 
 
-def gaps(node: ast.AST) -> Iterator[tuple[Node, str]]:
-    """The checks that can be taken out here."""
+def security_mutations(node: ast.AST) -> Iterator[tuple[Node, str]]:
+    """Yield the mutations that remove a security check from this node."""
     if isinstance(node, ast.If) and isinstance(node.body[-1], ast.Raise | ast.Return | ast.Continue):
         yield node.test, "False"
     if isinstance(node, ast.BoolOp):
@@ -114,7 +115,7 @@ def gaps(node: ast.AST) -> Iterator[tuple[Node, str]]:
 
 
 def _nodes(source: str) -> Iterator[tuple[str, Node]]:
-    """All that is in functions, each with the outermost one's name."""
+    """Yield every node inside a function, with the name of the outermost function."""
 
     def below(parent: ast.AST, function: str) -> Iterator[tuple[str, Node]]:
         for node in ast.iter_child_nodes(parent):
@@ -132,15 +133,15 @@ def _name(source: str, function: str, node: Node, text: str) -> str:
 
 
 def possible(plan: Plan, kind: str) -> Iterator[Mistake]:
-    """All of a kind that can be drawn."""
+    """Yield all candidate mutations of one kind."""
     seen: Counter[str] = Counter()
     for source, entry in plan["sources"].items():
         nodes, checks = list(_nodes(source)), entry.get("checks", [])
         if missing := set(checks) - {function for function, _ in nodes}:
             sys.exit(f"{source} has no {', '.join(missing)}: correct mistakes.toml")
-        for function, place in nodes:
+        for function, candidate in nodes:
             if function in checks if kind == "security" else function not in checks and entry.get("general", True):
-                for node, text in gaps(place) if kind == "security" else slips(place):
+                for node, text in security_mutations(candidate) if kind == "security" else general_mutations(candidate):
                     name = _name(source, function, node, text)
                     seen[name] += 1
                     name += f" ({seen[name]})" if seen[name] > 1 else ""
@@ -148,18 +149,18 @@ def possible(plan: Plan, kind: str) -> Iterator[Mistake]:
 
 
 def listed(plan: Plan) -> Iterator[Mistake]:
-    for place, old, text, *tests in plan["listed"]:
-        source, _, wanted = place.partition(" ")
+    for location, old, text, *tests in plan["listed"]:
+        source, _, wanted = location.partition(" ")
         same = [(at, node) for at, node in _nodes(source) if wanted in ("", at) and ast.unparse(node) == old]
         if not same:
-            sys.exit(f"{place} has no `{old}`: correct mistakes.toml")
+            sys.exit(f"{location} has no `{old}`: correct mistakes.toml")
         for function, node in dict(reversed(same)).items():
             name = _name(source, function, node, text)
             yield Mistake(name, "listed", source, node, text, tests or plan["sources"][source]["tests"])
 
 
 def draw(plan: Plan, seed: int) -> list[Mistake]:
-    """By a hash of each name: a change of the source leaves the rest of the draw as it is."""
+    """Sample mutations by a hash of their names, so that editing the source leaves the rest of the sample unchanged."""
     found = {mistake.name: mistake for mistake in listed(plan)}
     for kind, count in plan["counts"].items():
         others = [mistake for mistake in possible(plan, kind) if mistake.name not in found]
@@ -175,15 +176,15 @@ def _span(data: bytes, node: Node) -> tuple[int, int]:
     return sum(lengths[: node.lineno - 1]) + node.col_offset, sum(lengths[: node.end_lineno - 1]) + node.end_col_offset
 
 
-def made(data: bytes, mistake: Mistake) -> bytes:
-    """The source with it."""
+def mutated(data: bytes, mistake: Mistake) -> bytes:
+    """Return the source with the mutation applied."""
     begin, end = _span(data, mistake.node)
     text = f"({mistake.text})" if isinstance(mistake.node, ast.expr) else mistake.text
     return data[:begin] + text.encode() + data[end:]
 
 
-def marked(data: bytes, nodes: dict[int, Node]) -> bytes:
-    """The source as it is, but that it tells the number of each of these nodes that it comes to."""
+def instrumented(data: bytes, nodes: dict[int, Node]) -> bytes:
+    """Return the source, instrumented to record the number of each of these nodes when execution reaches it."""
     pieces = []
     for number, node in nodes.items():
         begin, end = _span(data, node)
@@ -198,7 +199,7 @@ def marked(data: bytes, nodes: dict[int, Node]) -> bytes:
 
 
 class Copy:
-    """A copy of the checkout, to make mistakes in."""
+    """A copy of the checkout in which mutations are applied and tested."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -210,39 +211,51 @@ class Copy:
         self._write("__init__", self._read("__init__") + _MARK.encode())
 
     def try_all(self, mistakes: list[Mistake], file: str) -> Iterator[tuple[Mistake, str]]:
-        """Those that a test of this file notices, each with how it failed."""
-        places: dict[str, dict[int, Node]] = {}
+        """Yield each mutation that a test in this file detects, with the test's name and failure."""
+        nodes_by_source: dict[str, dict[int, Node]] = {}
         for number, mistake in enumerate(mistakes):
-            places.setdefault(mistake.source, {})[number] = mistake.node
-        path, _, words = file.partition(" ")
-        with self._changed({source: marked(self._read(source), nodes) for source, nodes in places.items()}):
-            tests = self._run(f"tests/{path}.py", "-k", words)
+            nodes_by_source.setdefault(mistake.source, {})[number] = mistake.node
+        path, _, keywords = file.partition(" ")
+        with self._changed(
+            {source: instrumented(self._read(source), nodes) for source, nodes in nodes_by_source.items()}
+        ):
+            tests = self._run(f"tests/{path}.py", "-k", keywords)
         if not tests:
             print(f"no test has run: {file}")
         for test in tests:
             if test["failure"]:
                 print(f"left out, for it fails without a mistake: {test['name']}: {test['failure']}")
-        sound = sorted((test for test in tests if not test["failure"]), key=lambda test: test["seconds"])
+        passing = sorted((test for test in tests if not test["failure"]), key=lambda test: test["seconds"])
         for number, mistake in enumerate(mistakes):
-            if reaching := [test for test in sound if number in test["reached"]]:
+            if reaching := [test for test in passing if number in test["reached"]]:
                 (self._path / "chosen.json").write_text(json.dumps(reaching))
-                with self._changed({mistake.source: made(self._read(mistake.source), mistake)}):
+                with self._changed({mistake.source: mutated(self._read(mistake.source), mistake)}):
                     tried = self._run(f"tests/{path}.py", "--chosen=chosen.json")
                 yield from ((mistake, f"{test['name']}: {test['failure']}") for test in tried if test["failure"])
 
-    def _run(self, *words: str) -> list[dict[str, Any]]:
-        told = self._path / "outcomes.jsonl"
-        told.write_text("")
-        apart = ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", _APART, str(ROOT)]
+    def _run(self, *args: str) -> list[dict[str, Any]]:
+        outcomes_file = self._path / "outcomes.jsonl"
+        outcomes_file.write_text("")
+        isolated = [
+            "unshare",
+            "--net",
+            "--pid",
+            "--kill-child",
+            "--mount-proc",
+            "sh",
+            "-ec",
+            _ISOLATED_PYTEST,
+            str(ROOT),
+        ]
         environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": "tools"}
-        subprocess.run([*apart, *words], cwd=self._path, env=environment, stdout=subprocess.DEVNULL)
-        return [json.loads(line) for line in told.read_text().splitlines()]
+        subprocess.run([*isolated, *args], cwd=self._path, env=environment, stdout=subprocess.DEVNULL)
+        return [json.loads(line) for line in outcomes_file.read_text().splitlines()]
 
     @contextlib.contextmanager
     def _changed(self, sources: dict[str, bytes]) -> Iterator[None]:
         before = {source: self._read(source) for source in sources}
         for source, data in sources.items():
-            ast.parse(data)  # what is no Python would count as noticed
+            ast.parse(data)  # a syntax error would count as a detected mutation
             self._write(source, data)
         yield
         for source, data in before.items():
@@ -252,7 +265,7 @@ class Copy:
         return (self._path / PACKAGE / f"{source}.py").read_bytes()
 
     def _write(self, source: str, data: bytes) -> None:
-        """What Python has compiled of it goes: it is taken for current when time and size are the same."""
+        """Write a source file and delete its .pyc, which Python would reuse if the mtime and size were unchanged."""
         file = self._path / PACKAGE / f"{source}.py"
         file.write_bytes(data)
         for compiled in file.parent.glob(f"__pycache__/{file.stem}.*.pyc"):
@@ -260,16 +273,16 @@ class Copy:
 
 
 def _files(mistakes: Iterable[Mistake]) -> list[str]:
-    """Their test files; those first that stand first in their lists."""
-    places = sorted((place, file) for mistake in mistakes for place, file in enumerate(mistake.tests))
-    last = {file: place for place, file in places}
+    """Return the mutations' test files, ordered by their position in the mutations' lists."""
+    positions = sorted((position, file) for mistake in mistakes for position, file in enumerate(mistake.tests))
+    last = {file: position for position, file in positions}
     return sorted(last, key=last.__getitem__)
 
 
 def report(drawn: list[Mistake], noticed: dict[str, str], harmless: dict[str, str]) -> bool:
-    """Whether enough were noticed."""
+    """Print the results, and return whether enough mutations were detected."""
     enough = True
-    for kind, share in WANTED.items():
+    for kind, share in REQUIRED_SHARE.items():
         of_kind = [mistake for mistake in drawn if mistake.kind == kind]
         if not of_kind:
             continue
@@ -288,26 +301,28 @@ def main() -> int:
     parser.add_argument("--seed", type=int, default=1, help="by what they are drawn")
     parser.add_argument("--count", type=int, help="draw so many general mistakes, from the named sources alone")
     parser.add_argument("--again", action="store_true", help="try only those that the last run has not noticed")
-    parser.add_argument("--kind", choices=WANTED, help="only mistakes of this kind")
+    parser.add_argument("--kind", choices=REQUIRED_SHARE, help="only mistakes of this kind")
     parser.add_argument("--tests", action="append", metavar="WORD", help="only test files with this in their names")
     parser.add_argument("source", nargs="*", help="only sources that begin so, such as dns/")
-    wish = parser.parse_args()
+    options = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("it takes root, as the tests of users' rights do")
     plan = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
-    if wish.count:
-        chosen = {name: entry for name, entry in plan["sources"].items() if name.startswith(tuple(wish.source) or "")}
-        plan |= {"listed": [], "sources": chosen, "counts": {"general": wish.count}}
-    drawn = [mistake for mistake in draw(plan, wish.seed) if mistake.source.startswith(tuple(wish.source) or "")]
-    drawn = [mistake for mistake in drawn if wish.kind in (None, mistake.kind)]
-    noticed: dict[str, str] = json.loads(RESULTS.read_text()) if wish.again and RESULTS.exists() else {}
+    if options.count:
+        chosen = {
+            name: entry for name, entry in plan["sources"].items() if name.startswith(tuple(options.source) or "")
+        }
+        plan |= {"listed": [], "sources": chosen, "counts": {"general": options.count}}
+    drawn = [mistake for mistake in draw(plan, options.seed) if mistake.source.startswith(tuple(options.source) or "")]
+    drawn = [mistake for mistake in drawn if options.kind in (None, mistake.kind)]
+    noticed: dict[str, str] = json.loads(RESULTS.read_text()) if options.again and RESULTS.exists() else {}
     RESULTS.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="as-mistakes-") as directory:
         checkout = Copy(Path(directory, "copy"))
         for file in _files(drawn):
             settled = noticed | plan["harmless"]
             left = [mistake for mistake in drawn if file in mistake.tests and mistake.name not in settled]
-            if left and any(word in file for word in wish.tests or [""]):
+            if left and any(word in file for word in options.tests or [""]):
                 found = {mistake.name: failure for mistake, failure in checkout.try_all(left, file)}
                 print(f"{file}: {len(found)} of {len(left)}", flush=True)
                 noticed |= found

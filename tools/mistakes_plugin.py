@@ -1,4 +1,4 @@
-"""The part of mistakes.py that runs in pytest: a line for each test, with its outcome and the places it came to."""
+"""The pytest plugin of mistakes.py: writes a JSON line per test, with its outcome and the mutation sites it reached."""
 
 import json
 import os
@@ -8,8 +8,8 @@ import hypothesis
 import pytest
 
 _REACHED = Path("/tmp/reached")
-#: A test hangs when it takes so many seconds, and so many times what it took without a mistake.
-_PATIENCE, _SLOWER = 20, 5
+#: A test's timeout is this many seconds, plus this multiple of its duration without a mutation.
+_BASE_TIMEOUT, _TIMEOUT_FACTOR = 20, 5
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -20,7 +20,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     _REACHED.mkdir()
     _REACHED.chmod(0o777)
-    # That an example fails is enough: the smallest one can take minutes to find.
+    # One failing example is enough: shrinking it can take minutes.
     phases = [hypothesis.Phase.explicit, hypothesis.Phase.generate]
     hypothesis.settings.register_profile("mistakes", hypothesis.settings(), phases=phases, report_multiple_bugs=False)
     hypothesis.settings.load_profile("mistakes")
@@ -37,7 +37,7 @@ def _take_marks() -> list[int]:
 class _Outcomes:
     def __init__(self, file: Path, chosen: Path | None) -> None:
         self._file = file
-        #: Any test may depend on these places.
+        #: The sites that were reached at import time. Any test may depend on them.
         self._at_import: list[int] = []
         self._chosen = {test["name"]: test["seconds"] for test in json.loads(chosen.read_text())} if chosen else {}
         self._seconds, self._failure = 0.0, ""
@@ -49,7 +49,7 @@ class _Outcomes:
             by_name = {item.nodeid: item for item in items}
             items[:] = [by_name[name] for name in self._chosen if name in by_name]
             for item in items:
-                item.add_marker(pytest.mark.timeout(_PATIENCE + _SLOWER * self._chosen[item.nodeid]))
+                item.add_marker(pytest.mark.timeout(_BASE_TIMEOUT + _TIMEOUT_FACTOR * self._chosen[item.nodeid]))
 
     def pytest_collectreport(self, report: pytest.CollectReport) -> None:
         if report.failed:
@@ -62,7 +62,7 @@ class _Outcomes:
             self._failure = call.excinfo.exconly().splitlines()[0][:200]
             if self._chosen:
                 self.pytest_runtest_logfinish(item.nodeid)
-                os._exit(1)  # a broken switch is slow to take down; all ends with the namespaces
+                os._exit(1)  # a broken switch is slow to stop; its processes end with the namespaces
 
     def pytest_runtest_logfinish(self, nodeid: str) -> None:
         outcome = {"name": nodeid, "seconds": self._seconds, "failure": self._failure}

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Install conda-forge's Nomad into a folder, and print where the program is.
+# Install conda-forge's Nomad into a folder, and print the directory of the executable.
 set -euo pipefail
 folder=$(realpath -m "$1")
 if [[ ! -x $folder/bin/nomad ]]; then

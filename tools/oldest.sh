@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Try the oldest libraries that pyproject.toml allows, laid over those of the virtual environment named on the command
-# line: by the tests of what uses them, and by a switch.
+# Test the oldest library versions that pyproject.toml allows: put them ahead of the virtual environment named on the
+# command line, run the tests of the code that uses them, and start a switch.
 set -euo pipefail
 cd "$(dirname "$0")/.."
 bin=$PWD/$1/bin

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Make the virtual environment named on the command line (or repair it) and install the project into it, editable.
 # With "dev" after its name: add the tools for development.
-# With --made-with PYTHON before its name: tell by the exit status whether it is of that interpreter.
+# With --made-with PYTHON before its name: exit with 0 only if it was created with that interpreter.
 #
 # The interpreter is Python 3.11 or later; one that every user may execute is preferred, because programs of ordinary
 # users run under it too and an interpreter in somebody's private home could not be started by them.  PYTHON=… overrides.
@@ -26,7 +26,7 @@ for name in (sys.executable, os.__file__):
 CHECK
 }
 
-# made_with PYTHON: the virtual environment is of this interpreter, whatever either is called by.
+# made_with PYTHON: the virtual environment was created with this interpreter, under any name.
 made_with() {
   local which='import sys; print(sys.base_prefix, *sys.version_info[:3])'
   [[ $("$1" -c "$which" 2>/dev/null) == $("$venv/bin/python" -c "$which" 2>/dev/null) ]]
@@ -77,7 +77,7 @@ choose() {
 
 if ! "$venv/bin/python" -c 'import pip, sys; sys.exit(sys.version_info < (3, 11))' 2>/dev/null ||
   { [[ -n ${PYTHON:-} ]] && ! made_with "$PYTHON"; }; then
-  [[ -z ${PYTHON:-} ]] || choose >/dev/null || exit 1 # before the old one goes
+  [[ -z ${PYTHON:-} ]] || choose >/dev/null || exit 1 # check before deleting the old environment
   rm -rf "$venv"
   if ! python=$(choose); then
     "$here/debian-packages.sh" python3 python3-venv >/dev/null
@@ -102,7 +102,7 @@ install() {
 if [[ ! -e requirements-dev.txt ]]; then
   install
 elif ! install --constraint requirements-dev.txt; then
-  # No release for this Python or this processor, or one that was withdrawn.
+  # A pinned version was withdrawn, or has no release for this Python or processor.
   say 'Not all versions in requirements-dev.txt can be had here: see above. Trying others that pyproject.toml allows.'
   install || { say 'These neither: see above. Check the network, or name another Python with PYTHON=/path/to/python3.'; exit 1; }
   say 'It is installed, with other versions. To write down those that can be had here: make lock'

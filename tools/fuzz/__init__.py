@@ -1,1 +1,1 @@
-"""Fuzzing of everything that reads what strangers or other hosts sent; `make fuzz`."""
+"""`make fuzz`: fuzzes every parser of input that comes from other hosts or untrusted senders."""

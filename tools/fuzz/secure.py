@@ -1,6 +1,6 @@
-"""The targets for what a secure cluster reads. All keys are fixed, so that an input means the same in each run.
+"""Fuzz targets for the parsers of a secure cluster. All keys are fixed, so that inputs are reproducible.
 
-Some also sign their input, because a member can sign anything.
+Some targets also sign their input, because a member can sign anything.
 """
 
 from __future__ import annotations
@@ -39,8 +39,8 @@ _AUTHORITY = Authority.create(_ADMIN, "fuzz")
 _RING = Ring.initial(bytes(range(32)))
 _TOKEN, _EXPIRED = b"t" * 32, b"x" * 32
 _EPOCH = 1 << 32
-#: Between the parts of an input. Keys and signatures may contain any single byte.
-_BREAK = b"\xc1\xc1\xc1"
+#: Separates the parts of an input. It has three bytes, because keys and signatures may contain any single byte.
+_SEPARATOR = b"\xc1\xc1\xc1"
 
 
 def _request(name: str, signer: Signer) -> CertificateRequest:
@@ -48,18 +48,18 @@ def _request(name: str, signer: Signer) -> CertificateRequest:
 
 
 def _founding_statements() -> list[bytes]:
-    made = Ledger(_AUTHORITY)
+    records = Ledger(_AUTHORITY)
     for number, (name, signer) in enumerate(_MEMBERS.items(), 1):
-        made.add(made.certificate(_ADMIN, _request(name, signer), ""))
-        made.add(made.endpoint_statement(signer, HostEndpoint(f"10.0.0.{number}", 7942, bytes(8), signer is _ME)))
-    return list(made.statements.values())
+        records.add(records.certificate(_ADMIN, _request(name, signer), ""))
+        records.add(records.endpoint_statement(signer, HostEndpoint(f"10.0.0.{number}", 7942, bytes(8), signer is _ME)))
+    return list(records.statements.values())
 
 
 _STATEMENTS = _founding_statements()
 _CERTIFICATE = _AUTHORITY.issue(_ADMIN, _request("new", _NEW), "247.0.0.9", "0" * 12, 9)
 _REQUEST = certificates.make_request(_NEW, "new", signing.tunnel_key(_NEW.secret))
-#: Statements that the ledger of `_identity` lacks.
-_NEWS = [
+#: Valid statements that are not yet in the ledger (the signed membership records) of `_identity`.
+_NEW_STATEMENTS = [
     ledger.certificate_statement(_CERTIFICATE),
     ledger.removal(_ADMIN, _B.public),
     ledger.stage_statement(_ADMIN, ledger.ENFORCED),
@@ -75,16 +75,16 @@ _IDENTITY = HostCredentials("cluster.json", _stored())
 
 
 def _identity() -> HostCredentials:
-    """The admin "me", with the members "a" and "b". A copy, because checking its signatures again takes long."""
-    made = copy(_IDENTITY)
-    made.tokens, made.ledger = list(made.tokens), copy(made.ledger)
-    made.ledger.statements = dict(made.ledger.statements)
-    made.ledger._entries = {kind: dict(entries) for kind, entries in made.ledger._entries.items()}
-    return made
+    """Return the credentials of the admin "me", with members "a" and "b". Copying avoids slow signature checks."""
+    identity = copy(_IDENTITY)
+    identity.tokens, identity.ledger = list(identity.tokens), copy(identity.ledger)
+    identity.ledger.statements = dict(identity.ledger.statements)
+    identity.ledger._entries = {kind: dict(entries) for kind, entries in identity.ledger._entries.items()}
+    return identity
 
 
 def secure_token(data: bytes) -> None:
-    """The text of a secure cluster's token, and the contents of one whose sum is right."""
+    """Fuzz a secure cluster's join token: as raw text, and as contents with a valid checksum."""
     whole = base64.b32encode(data + hashlib.sha256(data).digest()[:4]).decode().rstrip("=").lower()
     for body in (data.decode(errors="replace"), whole):
         with suppress(token.TokenError):
@@ -94,7 +94,7 @@ def secure_token(data: bytes) -> None:
 
 
 def certificate(data: bytes) -> None:
-    """An authority's certificate, a host's, a request for one, and an exported authority."""
+    """Fuzz the parsers of CA certificates, host certificates, certificate requests and exported authorities."""
     with suppress(Untrusted):
         other = Authority(data)
         assert (other.pin == _AUTHORITY.pin) == (data == _AUTHORITY.der)
@@ -110,35 +110,35 @@ def certificate(data: bytes) -> None:
 
 
 def ledger_statements(data: bytes) -> None:
-    """Statements from somebody who has no key."""
+    """Fuzz ledger statements from a sender that has no key."""
     ours = _identity().ledger
-    ours.merge(data.split(_BREAK))
+    ours.merge(data.split(_SEPARATOR))
     with suppress(Untrusted):
         ours.add(data)
-    assert set(ours.statements.values()) <= {*_STATEMENTS, *_NEWS}, "an altered statement was accepted"
+    assert set(ours.statements.values()) <= {*_STATEMENTS, *_NEW_STATEMENTS}, "an altered statement was accepted"
 
 
 def ledger_signed(data: bytes) -> None:
-    """Whatever the member "a" signs: it changes nothing about others, and the order does not matter."""
+    """Fuzz statements signed by member "a". They must not affect other members, and their order must not matter."""
     ours, theirs = _identity().ledger, _identity().ledger
-    statements = [part + _A.sign(STATEMENT, part) for part in data.split(_BREAK)[:8]]
+    statements = [part + _A.sign(STATEMENT, part) for part in data.split(_SEPARATOR)[:8]]
     ours.merge(statements)
     assert ours.stage == ledger.ENROLLING
     assert not ours.burned_tokens()
     for name in ("me", "b"):
         assert name in ours.members
         assert ours.about(_MEMBERS[name].public) == theirs.about(_MEMBERS[name].public)
-    place = ours.endpoint(_A.public)
-    assert place is not None
-    assert 0 < place.port < 1 << 16
-    assert set(place.address) <= set("0123456789abcdef.:")
-    assert not tunnel.is_tunnel_address(place.address)
+    endpoint = ours.endpoint(_A.public)
+    assert endpoint is not None
+    assert 0 < endpoint.port < 1 << 16
+    assert set(endpoint.address) <= set("0123456789abcdef.:")
+    assert not tunnel.is_tunnel_address(endpoint.address)
     theirs.merge(reversed(statements))
     assert theirs.digest == ours.digest
 
 
 def enrollment_message(data: bytes) -> None:
-    """A message over TLS from a host without a certificate: as it is, and with a good request or token added."""
+    """Fuzz a TLS message from a host without a certificate: unchanged, and with a valid request or token added."""
     try:
         message = tls.decode(data)
     except Untrusted:
@@ -150,22 +150,22 @@ def enrollment_message(data: bytes) -> None:
     if isinstance(name := message.get("name"), str):
         with suppress(ValueError):  # X.509 limits its length
             variants.append(message | {"request": certificates.make_request(_NEW, name, bytes(32))})
-    for one in variants:
+    for variant in variants:
         identity = _identity()
         before = identity.ledger.digest, identity.tokens
         try:
-            enrollment.admit(identity, one, _RING, ["new"])
+            enrollment.admit(identity, variant, _RING, ["new"])
         except Untrusted:
             assert (identity.ledger.digest, identity.tokens) == before
             continue
         [name] = identity.ledger.members.keys() - _MEMBERS.keys()
         assert name.isascii()
         assert name.isprintable()
-        if one.get("token") == _TOKEN:
+        if variant.get("token") == _TOKEN:
             assert name[0] in "nN"
             assert [issued.uses for issued in identity.tokens] == [1, 0]
         else:
-            assert (name, one["key"]) == ("new", enrollment.proof_of(_RING.secret))
+            assert (name, variant["key"]) == ("new", enrollment.proof_of(_RING.secret))
 
 
 def _signatures(name: str) -> RowSignatures:
@@ -174,26 +174,26 @@ def _signatures(name: str) -> RowSignatures:
 
 
 def _replica(name: str) -> Replica:
-    made = Replica(name, _EPOCH)
-    made.signatures = _signatures(name)
+    result = Replica(name, _EPOCH)
+    result.signatures = _signatures(name)
     for host in _MEMBERS:
-        made.alive(host)
-    return made
+        result.alive(host)
+    return result
 
 
 @functools.cache
 def _history(name: str) -> tuple[list[bytes], dict[tuple[int, int], wire.Rows]]:
-    """A member's messages and then its state; and its rows at each version."""
-    author, said, rows = _replica(name), [], {(0, 0): wire.Rows()}
+    """Return a member's broadcasts followed by its full state, and its rows at each version."""
+    author, payloads, rows = _replica(name), [], {(0, 0): wire.Rows()}
     changes: list[replica.Changes] = [{b"k": b"v", b"l": b"w"}, {b"k": None}, {b"m": b""}]
     for change in changes:
-        said += author.change(change).broadcasts
+        payloads += author.change(change).broadcasts
         rows[author.version(name)] = author.rows(name)
-    return [*said, author.states()], rows
+    return [*payloads, author.states()], rows
 
 
 def _signed_by_a(ours: Replica, data: bytes) -> Iterator[bytes]:
-    """A change with the signature that "a" would make for it, and the same as a state."""
+    """Yield the input as a change that "a" has validly signed, and then as a full state."""
     with suppress(wire.MalformedUpdate):
         kind, host, epoch, seq, part = wire.read_message(data)
         rows = {key: value for key, value in {**ours.last_rows(host), **dict(part)}.items() if value is not None}
@@ -204,14 +204,14 @@ def _signed_by_a(ours: Replica, data: bytes) -> Iterator[bytes]:
 
 
 def signed_rows(data: bytes) -> None:
-    """Messages and states from the member "a". It cannot alter the rows of others, or silence this host."""
+    """Fuzz messages and states from member "a". It must not be able to alter others' rows or silence this host."""
     ours, table = _replica("me"), dict[bytes, bytes | None]()
     ours.change({b"own": b"row"})
-    for part in data.split(_BREAK)[:8]:
-        for said in (part, *_signed_by_a(ours, part)):
+    for part in data.split(_SEPARATOR)[:8]:
+        for payload in (part, *_signed_by_a(ours, part)):
             for read in (ours.on_broadcast, ours.merge):
                 with suppress(replica.MalformedUpdate):
-                    written = read(said).rows
+                    written = read(payload).rows
                     assert written.keys() <= {"a", "b"}
                     table |= written.get("b", {})
         assert ours.rows("b") == _history("b")[1].get(ours.version("b")), "altered rows were accepted"
@@ -229,7 +229,7 @@ def _document() -> dict[str, Any]:
 
 
 def stored_trust(data: bytes) -> None:
-    """The file with a host's keys: the input itself, or a good file with the keys of its JSON object replaced."""
+    """Fuzz the file of a host's keys: the raw input, or a valid file with fields overridden by the input's JSON."""
     with suppress(ValueError, TypeError, RecursionError):
         data = json.dumps(_document() | json.loads(data)).encode()
     with tempfile.TemporaryDirectory() as folder:
@@ -245,7 +245,7 @@ def stored_trust(data: bytes) -> None:
     assert set(identity.ledger.statements.values()) <= set(_STATEMENTS), "an altered statement was accepted"
     assert identity.signer.public == _ME.public
     assert identity.admin is None or identity.admin.public == _AUTHORITY.key, "an altered key was accepted"
-    with suppress(Untrusted):  # what was loaded can be used
+    with suppress(Untrusted):  # credentials that load must also be usable
         enrollment.admit(identity, {"request": _REQUEST, "token": _TOKEN}, _RING, [])
 
 
@@ -262,7 +262,7 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
         b"e" + pack([_A.public, 2, "fd00::9", 65534, b"", False, "more"]),
         b"e" + pack([_B.public, 2, "10.0.0.9", 7942, bytes(8), False]),
         b"r" + pack([_A.public]),
-        *(one[:-SIGNATURE_SIZE] for one in _NEWS[1:]),
+        *(statement[:-SIGNATURE_SIZE] for statement in _NEW_STATEMENTS[1:]),
     ]
     return {
         secure_token: [
@@ -270,8 +270,13 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
             token.encode(token.Token("a", _TOKEN, (("fd00::1", 7942),), _AUTHORITY.pin))[4:].encode(),
         ],
         certificate: [_AUTHORITY.der, _CERTIFICATE, _REQUEST, _AUTHORITY.export(_ADMIN), relabelled],
-        ledger_statements: [*_NEWS, _STATEMENTS[-1], _BREAK.join(_NEWS), ledger.certificate_statement(relabelled)],
-        ledger_signed: [*claims, _BREAK.join(claims)],
+        ledger_statements: [
+            *_NEW_STATEMENTS,
+            _STATEMENTS[-1],
+            _SEPARATOR.join(_NEW_STATEMENTS),
+            ledger.certificate_statement(relabelled),
+        ],
+        ledger_signed: [*claims, _SEPARATOR.join(claims)],
         enrollment_message: [
             pack({"op": "enroll", "request": _REQUEST, "token": _TOKEN}),
             pack({"token": _EXPIRED, "statements": [b"c"]}),
@@ -281,8 +286,8 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
         signed_rows: [
             of_a[0],
             of_b[-1],
-            _BREAK.join(of_b),
-            _BREAK.join(reversed(of_b[:-1])),
+            _SEPARATOR.join(of_b),
+            _SEPARATOR.join(reversed(of_b[:-1])),
             *(pack([wire.CHANGE, host, _EPOCH, 1, [[b"k", b"x"], [b"l", None]]]) for host in _MEMBERS),
             *(pack([wire.HEAD, "me", epoch, 1]) for epoch in (2 * _EPOCH, (1 << 63) - 1)),
         ],
@@ -290,5 +295,5 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
     }
 
 
-#: Each target, with some input of the right kind.
+#: The seed inputs of each target.
 SEEDS = _seeds()

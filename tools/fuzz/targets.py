@@ -1,7 +1,7 @@
-"""What is fuzzed: functions of some octets, which raise only when the code behind them is wrong.
+"""The fuzz targets: functions that take bytes, and raise only if the code under test has a bug.
 
-Each feeds one reader of what comes from outside, expects nothing but the reader's own refusals, and checks that what
-was accepted is bounded and comes back the same.
+Each target feeds one parser of external input, allows only that parser's own errors, and checks that accepted input
+stays within limits and survives a round trip.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ from . import secure
 
 Target = Callable[[bytes], None]
 
-#: By their names, in the order in which they are run.
+#: The targets by name, in the order in which they run.
 TARGETS: dict[str, Target] = {}
 
 _KEY, _LABEL = bytes(range(32)), b"fuzz"
-_STREAM, _MEMBERS = 1 << 16, 64
-_SQUEEZED = bytes.fromhex("0003040c1020")  # by LZW
+_MAX_STREAM, _MAX_MEMBERS = 1 << 16, 64
+_COMPRESSED = bytes.fromhex("0003040c1020")  # LZW-compressed data
 _PEER = ("10.0.0.2", 7942)
 
 
@@ -60,24 +60,24 @@ def _target(function: Target) -> Target:
     return function
 
 
-def _counted(refused: Refused) -> None:
+def _assert_has_counter(refused: Refused) -> None:
     assert "gossip_" + refused.reason in COUNTERS
 
 
 @_target
 def gossip_message(data: bytes) -> None:
-    """One simple message of a datagram."""
+    """Fuzz a single gossip message."""
     try:
         message = wire.decode(data)
     except Refused as refused:
-        _counted(refused)
+        _assert_has_counter(refused)
         return
     assert wire.decode(wire.encode(message)) == message
 
 
 @_target
 def gossip_datagram(data: bytes) -> None:
-    """A datagram: label, checksum, compression, compound; in clear text, and what a member sealed."""
+    """Fuzz a datagram's label, checksum, compression and compound layers, both in clear text and encrypted."""
     for envelope, datagram in (
         (Envelope("", None, 1400), data),
         (_sealing(), data),
@@ -86,7 +86,7 @@ def gossip_datagram(data: bytes) -> None:
         try:
             messages = envelope.unwrap(datagram)
         except Refused as refused:
-            _counted(refused)
+            _assert_has_counter(refused)
             continue
         assert sum(map(len, messages)) <= MAX_DATAGRAM
         if len(messages) > 1:
@@ -100,7 +100,7 @@ def _sealing() -> Envelope:
 
 @_target
 def gossip_stream(data: bytes) -> None:
-    """A message on a connection, whole and in pieces of any size; in clear text, and what a member sealed."""
+    """Fuzz a stream message, in clear text and encrypted. Reading it whole or in pieces must give the same result."""
     cut, data = data[0] + 1 if data else 1, data[1:]
     keys = SealingKeys([_KEY], nonce=lambda: bytes(12))
     for ring_, octets in ((None, data), (keys, data), (keys, stream_framing.seal(data, _LABEL, keys))):
@@ -111,29 +111,29 @@ def gossip_stream(data: bytes) -> None:
 
 
 def _read(label: bytes, keys: SealingKeys | None, pieces: list[bytes]) -> object:
-    """The message, or why there is none."""
-    reader = stream_framing.Reader(label, keys, _STREAM, _MEMBERS)
+    """Return the parsed message, or "refused" or "incomplete"."""
+    reader = stream_framing.Reader(label, keys, _MAX_STREAM, _MAX_MEMBERS)
     for piece in pieces:
         try:
             message = reader.feed(piece)
         except Refused as refused:
-            _counted(refused)
+            _assert_has_counter(refused)
             return "refused"
         if message is not None:
             if isinstance(message, wire.PushPull):
-                assert len(message.members) <= _MEMBERS
-                assert len(message.user) <= _STREAM
+                assert len(message.members) <= _MAX_MEMBERS
+                assert len(message.user) <= _MAX_STREAM
             return message
     return "incomplete"
 
 
 @_target
 def gossip_exchange(data: bytes) -> None:
-    """What members who compare what they know say: asked of us, and answered to our own questions."""
+    """Fuzz the state synchronization messages, both as requests to this node and as replies to its own requests."""
     with suppress(Refused):
-        said = sync_messages.decode(data, _MEMBERS, _STREAM)
-        assert sync_messages.decode(sync_messages.encode(said), _MEMBERS, _STREAM) == said
-    settings = NodeSettings(name="me", bind=("10.0.0.1", 7942), limits=GossipLimits(members=8, stream=_STREAM))
+        message = sync_messages.decode(data, _MAX_MEMBERS, _MAX_STREAM)
+        assert sync_messages.decode(sync_messages.encode(message), _MAX_MEMBERS, _MAX_STREAM) == message
+    settings = NodeSettings(name="me", bind=("10.0.0.1", 7942), limits=GossipLimits(members=8, stream=_MAX_STREAM))
     ledger = _Ledger()
     core = Core(
         settings,
@@ -145,8 +145,11 @@ def gossip_exchange(data: bytes) -> None:
         now=0.0,
     )
     core.receive(wire.encode(_alive()), _PEER, 0.0)
-    open_: list[int] = [_begun(core.streams.exchange("a", 0.0)), _begun(core.streams.fetch("a", {"x": b"0"}, 0.0))]
-    for part in data.split(b"\xc1"):  # which stands in no msgpack
+    open_: list[int] = [
+        _stream_id(core.streams.exchange("a", 0.0)),
+        _stream_id(core.streams.fetch("a", {"x": b"0"}, 0.0)),
+    ]
+    for part in data.split(b"\xc1"):  # msgpack never uses this type byte
         with suppress(Refused):
             core.serve(wire.SyncData(part), 0.0)
         with suppress(Refused):
@@ -170,42 +173,42 @@ class _Ledger:
 
 
 def _alive() -> wire.Alive:
-    """One who understands digests."""
+    """Return the Alive message of a member that supports digest synchronization."""
     return wire.Alive(1, "a", bytes([10, 0, 0, 2]), 7942, tags.pack(sync_messages.TAG), bytes([1, 5, 2, 1, 1, 1]))
 
 
-def _begun(stream_: Stream | None) -> int:
+def _stream_id(stream_: Stream | None) -> int:
     assert stream_ is not None
     return stream_.id
 
 
 @_target
 def gossip_lzw(data: bytes) -> None:
-    """Compressed octets."""
+    """Fuzz the LZW decompressor."""
     try:
         assert len(lzw.expand(data, MAX_DATAGRAM)) <= MAX_DATAGRAM
     except Refused as refused:
-        _counted(refused)
+        _assert_has_counter(refused)
 
 
 @_target
 def serf_messages(data: bytes) -> None:
-    """What members of a Serf cluster say beside the gossip, and their states."""
-    talk = serf.SerfProtocol("me", {"role": "appswitch"}, [_KEY])
+    """Fuzz the messages and states that Serf adds on top of the gossip."""
+    protocol = serf.SerfProtocol("me", {"role": "appswitch"}, [_KEY])
     for part in data.split(b"\xc1"):
-        for read in (talk.merge, lambda said: talk.on_message(said, 0.0)):
+        for read in (protocol.merge, lambda payload: protocol.on_message(payload, 0.0)):
             try:
                 actions = read(part)
             except Refused as refused:
-                _counted(refused)
+                _assert_has_counter(refused)
                 continue
             assert len(actions) <= 4
-    assert serf.SerfProtocol("other", {}, ()).merge(talk.state()) == []
+    assert serf.SerfProtocol("other", {}, ()).merge(protocol.state()) == []
 
 
 @_target
 def gossip_member(data: bytes) -> None:
-    """A member that has the key and says whatever it likes: datagrams and streams, as time goes by."""
+    """Fuzz a node with arbitrary datagrams and streams from a member that has the key, while time advances."""
     counts: dict[str, int] = {}
 
     def count(name: str, n: int) -> None:
@@ -217,18 +220,18 @@ def gossip_member(data: bytes) -> None:
     core = Core(settings, settings.bind, rng=random.Random(1), count=count, local_state=lambda join: b"", now=0.0)
     now, at = 0.0, 0
     while at + 3 <= len(data):
-        how, length = struct.unpack_from("!BH", data, at)
-        said = data[at + 3 : at + 3 + length]
+        control, length = struct.unpack_from("!BH", data, at)
+        payload = data[at + 3 : at + 3 + length]
         at += 3 + length
-        if how & 1:
+        if control & 1:
             reader = core.streams.reader()
             with suppress(Refused):
-                message = reader.feed(said)
+                message = reader.feed(payload)
                 if message is not None:
                     core.serve(message, now)
         else:
-            core.receive(said, _PEER, now)
-        now += (how >> 1) / 16
+            core.receive(payload, _PEER, now)
+        now += (control >> 1) / 16
         while core.due() <= now:
             core.tick(now)
         assert core.local.reachable
@@ -238,43 +241,43 @@ def gossip_member(data: bytes) -> None:
 
 @_target
 def member_tags(data: bytes) -> None:
-    """A member's meta."""
+    """Fuzz the tags in a member's metadata."""
     found = tags.unpack(data)
     assert all(key.isprintable() and value.isprintable() for key, value in found.items())
 
 
 @_target
 def replica_news(data: bytes) -> None:
-    """Broadcasts about hosts' rows."""
+    """Fuzz the broadcasts that update hosts' rows in the replicated table."""
     ours = _replica()
-    for part in data.split(b"\xc1"):  # which stands in no msgpack
+    for part in data.split(b"\xc1"):  # msgpack never uses this type byte
         try:
             effects = ours.on_broadcast(part)
         except replica.MalformedUpdate:
             continue
         assert all(len(key) <= replica_wire.MAX_KEY for rows_ in effects.rows.values() for key in rows_)
-    _merges_back(ours)
+    _assert_round_trip(ours)
 
 
 @_target
 def replica_states(data: bytes) -> None:
-    """All hosts' states, as they come with a push/pull."""
+    """Fuzz the full host states of a push/pull exchange."""
     ours = _replica()
     with suppress(replica.MalformedUpdate):
         ours.merge(data)
         ours.merge(data)
-    _merges_back(ours)
+    _assert_round_trip(ours)
 
 
 def _replica() -> Replica:
-    made = Replica("me", 1 << 32)
+    result = Replica("me", 1 << 32)
     for host in ("a", "b"):
-        made.alive(host)
-    return made
+        result.alive(host)
+    return result
 
 
-def _merges_back(ours: Replica) -> None:
-    """What was accepted is what another host accepts from us."""
+def _assert_round_trip(ours: Replica) -> None:
+    """Check that another host accepts the state that this replica has accepted."""
     other = Replica("other", 1 << 32)
     other.alive("a")
     other.merge(ours.states())
@@ -284,7 +287,7 @@ def _merges_back(ours: Replica) -> None:
 
 @_target
 def table_rows(data: bytes) -> None:
-    """Rows of another host: services, claims, its word about itself, its keys."""
+    """Fuzz another host's table rows: services, claims, host information and keys."""
     key, value = data[:28], data[28:]
     for read in (
         lambda: rows.service("host", key, value),
@@ -298,7 +301,7 @@ def table_rows(data: bytes) -> None:
 
 @_target
 def key_ring(data: bytes) -> None:
-    """A document with the cluster's keys."""
+    """Fuzz the JSON document that holds the cluster's keys."""
     try:
         document = json.loads(data)
     except (ValueError, RecursionError):
@@ -311,7 +314,7 @@ def key_ring(data: bytes) -> None:
 
 @_target
 def join_token(data: bytes) -> None:
-    """A token's text, and what stands in one whose sum is right."""
+    """Fuzz a join token: as raw text, and as contents with a valid checksum."""
     whole = base64.b32encode(data + hashlib.sha256(data).digest()[:4]).decode().rstrip("=").lower()
     for text in (data.decode(errors="replace"), token.PREFIX + whole):
         with suppress(token.TokenError):
@@ -326,27 +329,27 @@ def _row() -> Service:
 
 @_target
 def connection_header(data: bytes) -> None:
-    """The header that begins a connection from another host, also one with a proof that holds."""
+    """Fuzz the header of a connection from another host, both raw and with a valid MAC."""
     with suppress(HeaderRefused):
         found = proxy2.decode(data)
         assert proxy2.decode(data + b"more") == found
-    for header in (data, _proven(data)):
+    for header in (data, _with_valid_mac(data)):
         with suppress(HeaderRefused):
             connection.verify(header, HeaderRing([_KEY]), _row(), Windows())
 
 
-def _proven(fields: bytes) -> bytes:
-    """A header of a member's with these fields in it."""
+def _with_valid_mac(fields: bytes) -> bytes:
+    """Return a header that contains these fields and has a valid MAC."""
     row, key = _row(), HeaderRing([_KEY]).first
     proof = proxy2.field(0xE0, struct.pack("!Q8s8sQ4s", row.instance, row.epoch, bytes(8), 1, key.id))
-    room = proof + fields[:1800] + proxy2.field(0xE2, bytes(16))
-    unsigned = proxy2.encode(pack("100.64.0.2"), 4000, row.vip, row.port, room)[:-16]
+    all_fields = proof + fields[:1800] + proxy2.field(0xE2, bytes(16))
+    unsigned = proxy2.encode(pack("100.64.0.2"), 4000, row.vip, row.port, all_fields)[:-16]
     return unsigned + key.mac(unsigned)
 
 
 @_target
 def dns_query(data: bytes) -> None:
-    """A question of a program's, and an answer of a resolver's."""
+    """Fuzz a program's DNS query and a resolver's answer."""
     with suppress(dns.MalformedDns):
         dns.parse_query(data)
     if len(data) >= dns.HEADER.size:
@@ -357,7 +360,7 @@ def dns_query(data: bytes) -> None:
 
 @_target
 def udp_between_hosts(data: bytes) -> None:
-    """A datagram of another host's: anybody's, and one with a good proof and whatever in it."""
+    """Fuzz a UDP datagram from another host, both raw and with a valid MAC."""
     ring = HeaderRing([_KEY])
     head = bytes([between_hosts.VERSION, data[0] % 6 if data else 0, 0]) + ring.first.id
     for sent in (data, head + ring.first.mac(head + data) + data):
@@ -368,7 +371,7 @@ def udp_between_hosts(data: bytes) -> None:
 
 @_target
 def relay_packet(data: bytes) -> None:
-    """A packet from a program's device."""
+    """Fuzz a packet from a program's network device."""
     packet = packets.parse(data)
     if packet is None:
         return
@@ -386,7 +389,7 @@ def relay_packet(data: bytes) -> None:
 
 @_target
 def policy_document(data: bytes) -> None:
-    """The text of a policy."""
+    """Fuzz the text of a policy."""
     with suppress(reader.Invalid):
         document = reader.read(data.decode(errors="replace"))
         assert all(line > 0 for line, *_ in (*review.failed_tests(document), *review.shadowed_rules(document)))
@@ -396,11 +399,11 @@ TARGETS |= {target.__name__: target for target in secure.SEEDS}
 
 
 def seeds(name: str) -> list[bytes]:
-    """Some input of the right kind, to begin with."""
+    """Return well-formed inputs for a target's initial corpus."""
     if TARGETS[name] in secure.SEEDS:
         return secure.SEEDS[TARGETS[name]]
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), 7942, b"\xff\x80", bytes([1, 5, 2, 1, 1, 1]))
-    said: list[wire.Message] = [
+    samples: list[wire.Message] = [
         wire.Ping(1, "me"),
         wire.IndirectPing(1, "10.0.0.3", 7942, "b", True),
         wire.Ack(1, b"x"),
@@ -410,12 +413,12 @@ def seeds(name: str) -> list[bytes]:
         alive,
         wire.UserData(b"payload"),
     ]
-    messages = [wire.encode(message) for message in said]
+    messages = [wire.encode(message) for message in samples]
     push_pull = wire.encode(wire.PushPull((wire.MemberEntry(alive, MemberState.ALIVE),), b"user", True))
-    one = Replica("a", 1 << 32)
-    news = one.change({b"k": b"v", b"i": rows.info_value(3)}).broadcasts
+    author = Replica("a", 1 << 32)
+    broadcasts = author.change({b"k": b"v", b"i": rows.info_value(3)}).broadcasts
     item, known = VersionedItem(0, "a", bytes(5)), wire.MemberEntry(alive, MemberState.ALIVE)
-    words: list[sync_messages.SyncMessage] = [
+    sync_samples: list[sync_messages.SyncMessage] = [
         sync_messages.Compare(bytes(8), (("", bytes(8)),)),
         sync_messages.Compared((None, (item,), (bytes(8),) * 16)),
         sync_messages.Swap((known,), ("a",), {"x": b"1"}),
@@ -423,11 +426,11 @@ def seeds(name: str) -> list[bytes]:
         sync_messages.Fetch({"x": b"0"}),
         sync_messages.Fetched(b"state"),
     ]
-    conversation = [sync_messages.encode(word) for word in words]
+    conversation = [sync_messages.encode(sample) for sample in sync_samples]
     keys = ring.Ring.initial(_KEY).add(bytes(16))
-    found: dict[str, list[bytes]] = {
+    by_target: dict[str, list[bytes]] = {
         "gossip_message": messages,
-        "gossip_datagram": [*messages, make_compound(messages), b"\x09" + _packed({"Algo": 0, "Buf": _SQUEEZED})],
+        "gossip_datagram": [*messages, make_compound(messages), b"\x09" + _packed({"Algo": 0, "Buf": _COMPRESSED})],
         "gossip_stream": [
             b"\x05" + octets
             for octets in (
@@ -445,7 +448,7 @@ def seeds(name: str) -> list[bytes]:
             packets.udp(b"\x0a\0\0\1", 1, b"\x0a\0\0\2", 2, b"payload") or b"",
             packets.udp(b"\xfd" * 16, 1, b"\xfd" * 16, 2, b"payload") or b"",
         ],
-        "gossip_lzw": [_SQUEEZED, bytes(8)],
+        "gossip_lzw": [_COMPRESSED, bytes(8)],
         "serf_messages": [
             serf.pack(serf.QUERY, LTime=1, Addr=bytes(4), Port=1, Flags=1, Name="_serf_use-key", Filters=[b"\0\x90"]),
             serf.pack(serf.RELAY, DestAddr={"IP": bytes(4), "Port": 1}) + serf.pack(serf.RESPONSE, LTime=1),
@@ -457,8 +460,8 @@ def seeds(name: str) -> list[bytes]:
             struct.pack("!BH", 17, len(push_pull)) + push_pull,
         ],
         "member_tags": [tags.pack({"a": "b"})],
-        "replica_news": [*news, b"\xc1".join(news), one.head()],
-        "replica_states": [one.states()],
+        "replica_news": [*broadcasts, b"\xc1".join(broadcasts), author.head()],
+        "replica_states": [author.states()],
         "table_rows": [
             b"s" + bytes(27) + rows.service_value(_row()),
             b"c" + bytes(27) + rows.claims_value([]),
@@ -474,7 +477,7 @@ def seeds(name: str) -> list[bytes]:
         "connection_header": [_header(), proxy2.field(0xE1, b"group=1,a=b")],
         "dns_query": [bytes.fromhex("000101000001000000000001037765620000010001") + b"\0\0\x29\x10" + bytes(7)],
     }
-    return found[name]
+    return by_target[name]
 
 
 def _packed(value: object) -> bytes:

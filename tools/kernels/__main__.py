@@ -12,7 +12,7 @@ MACHINES = {
     "debian13": ("trixie", "amd64"),
     "debian13-arm": ("trixie", "arm64"),
 }
-#: Debian's package of the emulator, its options, the console.
+#: For each architecture: the emulator's Debian package, its options, and the console device.
 _EMULATORS = {
     "amd64": ("qemu-system-x86", ["-cpu", "Nehalem"], "ttyS0"),
     "arm64": ("qemu-system-arm", ["-machine", "virt", "-cpu", "cortex-a72"], "ttyAMA0"),
@@ -28,10 +28,11 @@ python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_cros
 modprobe wireguard
 python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
 """
-_LONGEST = "2h"
+_TIMEOUT = "2h"
 
 
 def passes(name: str, script: str) -> bool:
+    """Boot the named machine, run `script` in it, and return whether the script succeeded."""
     release, architecture = MACHINES[name]
     package, options, console = _EMULATORS[architecture]
     processor = image.PROCESSORS[architecture]
@@ -40,7 +41,7 @@ def passes(name: str, script: str) -> bool:
         needed += [f"gcc-{processor.replace('_', '-')}-linux-gnu", f"libc6-dev-{architecture}-cross"]
     subprocess.run(["tools/debian-packages.sh", *needed], check=True)
     kernel, initramfs = image.make(release, architecture, script)
-    command = ["timeout", "--foreground", _LONGEST, f"qemu-system-{processor}", *options, "-m", "4G", "-no-reboot"]
+    command = ["timeout", "--foreground", _TIMEOUT, f"qemu-system-{processor}", *options, "-m", "4G", "-no-reboot"]
     command += ["-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
     command += ["-initrd", str(initramfs), "-append", f"console={console} quiet panic=-1 mitigations=off"]
     passed = False
@@ -55,9 +56,9 @@ def main() -> int:
     parser = argparse.ArgumentParser("make kernels", description=__doc__)
     parser.add_argument("--machine", action="append", choices=MACHINES, help="only this one (repeatable)")
     parser.add_argument("--script", default=_SCRIPT, help="shell commands to run in the checkout instead")
-    given = parser.parse_args()
+    args = parser.parse_args()
     try:
-        results = {name: passes(name, given.script) for name in given.machine or MACHINES}
+        results = {name: passes(name, args.script) for name in args.machine or MACHINES}
     except subprocess.CalledProcessError:
         sys.exit("The machine cannot be made: see above.")
     except KeyboardInterrupt:

@@ -1,4 +1,4 @@
-"""What an emulated machine starts from: a kernel of Debian's, and an initramfs with Debian 12 and this checkout."""
+"""Builds an emulated machine's boot files: a Debian kernel, and an initramfs with Debian 12 and this checkout."""
 
 import shutil
 import subprocess
@@ -15,14 +15,14 @@ _PACKAGES = (
     "gcc libc6-dev nftables procps grep sed mount wireguard-tools"
 )
 _TEST_TOOLS = ("pytest", "pytest-timeout", "hypothesis", "dnslib")
-#: The kernel loads them when it needs them, as on an installed system.
+#: The kernel loads these modules on demand, as on an installed system.
 _MODULES = ("tun", "veth", "dummy", "*_diag", "sch_ingress", "cls_bpf", "bridge", "stp", "llc", "nf*", "*crc32c*")
 _WIREGUARD = ("wireguard", "*udp_tunnel", "*curve25519*", "*chacha*", "*poly1305*", "*blake2s*")
 _UNUSED = shutil.ignore_patterns("doc", "man", "locale", "gconv")
 
 
-def _run(*words: str | Path) -> None:
-    subprocess.run(words, check=True)
+def _run(*argv: str | Path) -> None:
+    subprocess.run(argv, check=True)
 
 
 def _unpacked(name: str, release: str, architecture: str, packages: str) -> Path:
@@ -32,7 +32,7 @@ def _unpacked(name: str, release: str, architecture: str, packages: str) -> Path
 
 
 def make(release: str, architecture: str, script: str) -> tuple[Path, Path]:
-    """The kernel's file and the initramfs. The machine runs `script` in the checkout."""
+    """Return the paths of the kernel and of a new initramfs, which runs `script` in the checkout."""
     kernel = _unpacked(release, release, architecture, f"linux-image-{architecture}")
     system = _unpacked("system", "bookworm", architecture, _PACKAGES)
     _add_libraries(system, PROCESSORS[architecture])
@@ -53,8 +53,8 @@ def make(release: str, architecture: str, script: str) -> tuple[Path, Path]:
 def _add_libraries(system: Path, processor: str) -> None:
     wanted = [*tomllib.loads(Path("pyproject.toml").read_text())["project"]["dependencies"], *_TEST_TOOLS]
     target = system / "usr/local/lib/python3.11/dist-packages"
-    note = target / "installed.txt"
-    if note.exists() and note.read_text() == str(wanted):
+    stamp = target / "installed.txt"
+    if stamp.exists() and stamp.read_text() == str(wanted):
         return
     shutil.rmtree(target, ignore_errors=True)
     options = [f"--platform=manylinux{kind}_{processor}" for kind in ("2014", "_2_28", "_2_34")]
@@ -62,7 +62,7 @@ def _add_libraries(system: Path, processor: str) -> None:
     _run(sys.executable, "-m", "pip", "install", "-qq", "--target", target, *options, *wanted)
     (target / "checkout.pth").write_text("/checkout/src\n")
     _run(sys.executable, "-m", "compileall", "-q", system / "usr/lib/python3.11")
-    note.write_text(str(wanted))
+    stamp.write_text(str(wanted))
 
 
 def _add_modules(root: Path, kernel: Path) -> None:

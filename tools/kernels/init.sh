@@ -1,5 +1,5 @@
 #!/bin/bash
-# Process 1 of an emulated machine: complete the system, run /script in the checkout, tell its status, power off.
+# Process 1 of an emulated machine: set up the system, run /script in the checkout, print its status, power off.
 [[ $$ -eq 1 ]] || exit 1
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin:/busybox LANG=C.UTF-8 HOME=/tmp SCENE_LIMIT=300
 export PYTEST_ADDOPTS='-v --one-mode --tb=short --assert=plain -p no:cacheprovider'

@@ -1,1 +1,1 @@
-"""`make packages`: an sdist; from that a wheel; from that a deb and an rpm. Their fixed files are in packaging/."""
+"""`make packages`: builds an sdist, a wheel from it, and a deb and an rpm from that. Static files are in packaging/."""

@@ -1,4 +1,4 @@
-"""Build all packages into dist/. The argument is the release of the deb and the rpm."""
+"""Builds all packages into dist/. The argument is the release number of the deb and the rpm."""
 
 import shutil
 import subprocess

@@ -35,7 +35,7 @@ _COMMAND = "#!{python}\nimport sys\n\nfrom appswitch.__main__ import main\n\nsys
 
 
 def build(out: Path, name: str = DEFAULT_NAME) -> None:
-    """Writes appswitch-image.tar and appswitch.yaml."""
+    """Write appswitch-image.tar and appswitch.yaml into `out`."""
     out.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="as-image-") as work:
         tree = Path(work, "release")
@@ -48,7 +48,7 @@ def build(out: Path, name: str = DEFAULT_NAME) -> None:
 
 
 def _collect(tree: Path) -> str:
-    """Copy all files. Returns the name of the dynamic loader."""
+    """Copy Python, AppSwitch and their libraries into `tree`. Return the name of the dynamic loader."""
     site, python = tree / "site", tree / "bin/python3"
     unused = shutil.ignore_patterns(*_UNUSED_STDLIB, *_UNUSED_MODULES)
     shutil.copytree(sysconfig.get_path("stdlib"), tree / _STDLIB, ignore=unused, ignore_dangling_symlinks=True)
@@ -77,7 +77,7 @@ def _collect(tree: Path) -> str:
 
 
 def _requirements(name: str, extra: str = "") -> dict[str, metadata.Distribution]:
-    """All that a distribution needs, directly or not, as it is installed here."""
+    """Return the installed direct and indirect dependencies of a distribution."""
     found = {}
     for requirement in map(Requirement, metadata.requires(name) or ()):
         if requirement.marker is None or requirement.marker.evaluate({"extra": extra}):
@@ -94,7 +94,7 @@ def _digest(tree: Path) -> str:
 
 
 def _relocate(tree: Path, release: Path, loader: str) -> None:
-    """DT_RPATH, unlike DT_RUNPATH, also holds for the libraries of the modules that Python loads."""
+    """Make the tree run from `release`. DT_RPATH, unlike DT_RUNPATH, also covers the libraries of Python's modules."""
     python = tree / "bin/python3"
     run("patchelf", "--set-interpreter", release / "lib" / loader, python)
     run("patchelf", "--force-rpath", "--set-rpath", release / "lib", python)
@@ -116,7 +116,7 @@ def _layer(tree: Path, release: Path) -> bytes:
 
 
 def _write_archive(path: Path, layer: bytes, name: str, release: Path) -> None:
-    """An OCI image layout, with the manifest.json that `docker load` reads."""
+    """Write a tar file in the OCI image layout, with the manifest.json that `docker load` reads."""
     files: dict[str, bytes] = {}
 
     def add(kind: str, content: object) -> dict[str, object]:

@@ -1,4 +1,4 @@
-"""Man pages, man(7), from the texts of `--help`."""
+"""Generates man pages, in man(7) format, from the `--help` texts."""
 
 import re
 from collections.abc import Iterable
@@ -13,9 +13,11 @@ _SPECIAL = {"\\": r"\e", "-": r"\-", "'": r"\(aq", "`": r"\(ga", "~": r"\(ti", "
 
 
 def pages() -> dict[str, str]:
-    """By their files' names."""
+    """Return the text of each man page, by file name."""
     commands = {name: import_module(f"appswitch.cli.{name}").COMMAND for name in COMMANDS}
-    return {"appswitch.1": _overview()} | {f"appswitch-{name}.1": _of(command) for name, command in commands.items()}
+    return {"appswitch.1": _overview()} | {
+        f"appswitch-{name}.1": _command_page(command) for name, command in commands.items()
+    }
 
 
 def _overview() -> str:
@@ -32,7 +34,7 @@ def _overview() -> str:
     return _page("appswitch", "give programs their own name, virtual IP and tags", sections)
 
 
-def _of(command: Command) -> str:
+def _command_page(command: Command) -> str:
     sections = {
         "SYNOPSIS": _line(f"`appswitch {command.name}` {command.usage}"),
         "DESCRIPTION": _paragraphs(f"{command.summary}\n\n{command.details}"),
@@ -43,8 +45,8 @@ def _of(command: Command) -> str:
     return _page(f"appswitch-{command.name}", COMMANDS[command.name], sections)
 
 
-def _page(name: str, what: str, sections: dict[str, str]) -> str:
-    head = f'.TH {name.upper()} 1 "" "AppSwitch {__version__}"\n.nh\n.ad l\n.SH NAME\n{_line(f"{name} - {what}")}'
+def _page(name: str, summary: str, sections: dict[str, str]) -> str:
+    head = f'.TH {name.upper()} 1 "" "AppSwitch {__version__}"\n.nh\n.ad l\n.SH NAME\n{_line(f"{name} - {summary}")}'
     return head + "".join(f".SH {title}\n{text}" for title, text in sections.items())
 
 
@@ -64,6 +66,6 @@ def _verbatim(lines: Iterable[str]) -> str:
 
 
 def _line(text: str) -> str:
-    """Text that roff does not obey; what stands in backquotes is bold."""
+    """Escape a line for roff, and set text in backquotes in bold."""
     plain = "".join(_SPECIAL.get(char, char) if char.isascii() else f"\\[u{ord(char):04X}]" for char in text)
     return "\\&" * text.startswith(".") + re.sub(r"\\\(ga(.*?)\\\(ga", r"\\fB\1\\fR", plain) + "\n"

@@ -1,4 +1,4 @@
-"""The sdist and the wheel."""
+"""Builds the sdist and the wheel, including shell completions, man pages and systemd units."""
 
 import re
 import shutil
@@ -21,7 +21,7 @@ COMPLETIONS = {
 
 
 def build(work: Path, out: Path) -> Path:
-    """Both go to `out`; returns the wheel."""
+    """Build the sdist and the wheel into `out`. Return the wheel's path."""
     source = work / "source"
     for name in _FOLDERS:
         shutil.copytree(name, source / name, ignore=_BUILT)
@@ -35,7 +35,7 @@ def build(work: Path, out: Path) -> Path:
 
 
 def manylinux_tag(wheel: Path) -> str:
-    """The most widely compatible platform tag that auditwheel finds the wheel consistent with."""
+    """Return the most widely compatible platform tag that auditwheel allows for the wheel."""
     report = " ".join(run(sys.executable, "-m", "auditwheel", "show", wheel).split())
     found = re.search(r'consistent with the following platform tag: "(manylinux\w+)"', report)
     if found is None:
@@ -44,7 +44,7 @@ def manylinux_tag(wheel: Path) -> str:
 
 
 def _write_data(prefix: Path) -> None:
-    """What setup.py installs below the prefix."""
+    """Write the data files that setup.py installs under the prefix."""
     for shell, name in COMPLETIONS.items():
         write(prefix / name, completion.script(shell))
     for name, text in manual.pages().items():
@@ -60,6 +60,6 @@ def write(path: Path, text: str, mode: int = 0o644) -> None:
     path.chmod(mode)
 
 
-def run(*words: str | Path) -> str:
-    """What it prints. CalledProcessError has that, too."""
-    return subprocess.run(words, check=True, capture_output=True, text=True).stdout
+def run(*argv: str | Path) -> str:
+    """Run a command and return its output. Raises CalledProcessError, which carries the output, if it fails."""
+    return subprocess.run(argv, check=True, capture_output=True, text=True).stdout

@@ -1,4 +1,4 @@
-"""The deb and the rpm: the wheel's files in the system's places. The libraries are those of pyproject.toml."""
+"""Builds the deb and the rpm from the wheel's files. Their dependencies come from pyproject.toml."""
 
 import gzip
 import hashlib
@@ -17,9 +17,9 @@ from appswitch.launch import launcher
 from .python import run, write
 
 _PROJECT = tomllib.loads((Path(__file__).parents[2] / "pyproject.toml").read_text())["project"]
-#: Name → oldest version.
+#: The minimum version of each library, by name.
 _LIBRARIES = dict(re.findall(r"([\w-]+)>=([\w.]+)", " ".join(_PROJECT["dependencies"]).lower()))
-#: The rpm brings these along, for not every distribution has them.
+#: The rpm bundles these libraries, because not every distribution has them.
 _BUNDLED = ("xstatic-dagre",)
 _COMPILED = ("trap/_core.abi3.so", "container/bin/appswitch-runc", "container/bin/appswitch-init")
 _LAUNCHER = f"usr/libexec/appswitch/{launcher.NAME}"
@@ -48,7 +48,7 @@ def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
     files = {path.relative_to(root): path.read_bytes() for path in sorted(root.glob("usr/**/*")) if path.is_file()}
     shutil.copytree("packaging/deb", root / "DEBIAN")
     architecture = run("dpkg", "--print-architecture").strip()
-    control = _filled(
+    control = _render(
         "deb/control",
         site,
         release=release,
@@ -68,7 +68,7 @@ def deb(wheel: Path, root: Path, release: str, out: Path) -> None:
 
 
 def rpm(wheel: Path, top: Path, release: str, out: Path) -> None:
-    """Its folder is its own, for the system's has the version of Python in its name."""
+    """Build the rpm. It installs into a private directory, because the system's path depends on the Python version."""
     root = top / "root"
     site = root / "usr/lib/appswitch"
     _lay_out(
@@ -77,15 +77,15 @@ def rpm(wheel: Path, top: Path, release: str, out: Path) -> None:
     _unpack(site, "--constraint=requirements-dev.txt", *_BUNDLED)
     _set_modes(root)
     needed = [f"python3dist({name}) >= {oldest}" for name, oldest in _LIBRARIES.items() if name not in _BUNDLED]
-    write(top / "spec", _filled("appswitch.spec", site, release=release, root=root, libraries=", ".join(needed)))
+    write(top / "spec", _render("appswitch.spec", site, release=release, root=root, libraries=", ".join(needed)))
     macros = (f"_topdir {top}", f"_dbpath {top}/db", "_buildhost localhost")
     run("rpmbuild", "-bb", *(f"--define={macro}" for macro in macros), top / "spec")
-    [made] = top.glob("RPMS/*/*.rpm")
-    shutil.move(made, out)
+    [package] = top.glob("RPMS/*/*.rpm")
+    shutil.move(package, out)
 
 
-def _unpack(site: Path, *what: str | Path) -> None:
-    run(sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--target", site, *what)
+def _unpack(site: Path, *pip_args: str | Path) -> None:
+    run(sys.executable, "-m", "pip", "install", "--no-deps", "--no-compile", "--target", site, *pip_args)
 
 
 def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
@@ -98,7 +98,7 @@ def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
     [data], [record] = site.glob("*.data"), site.glob("*.dist-info/RECORD")
     shutil.copytree(data / "data", root / "usr", dirs_exist_ok=True)
     shutil.rmtree(data)
-    record.unlink()  # without it pip leaves the files alone
+    record.unlink()  # without RECORD, pip will not uninstall the files
     for page in list(root.glob("usr/share/man/man1/*")):
         page.with_suffix(".1.gz").write_bytes(gzip.compress(page.read_bytes(), mtime=0))
         page.unlink()
@@ -113,12 +113,12 @@ def _lay_out(wheel: Path, root: Path, site: Path, command: str) -> None:
 
 
 def _set_modes(root: Path) -> None:
-    """Whatever the umask of the checkout was. The settings may come to hold a token."""
+    """Set file modes regardless of the checkout's umask. The settings file is private because it may hold a token."""
     run("chmod", "-R", "u=rwX,go=rX,g-s", root)
     (root / "etc/appswitch/appswitch.toml").chmod(0o600)
 
 
-def _filled(template: str, site: Path, **more: object) -> str:
+def _render(template: str, site: Path, **more: object) -> str:
     libc = max(map(int, re.findall(rb"GLIBC_2\.(\d+)", (site / "appswitch" / _COMPILED[0]).read_bytes())))
     return Template(Path("packaging", template).read_text()).substitute(
         more,

@@ -1,1 +1,1 @@
-"""CPython's own network tests, natively and under AppSwitch, compared test by test: `make suites`."""
+"""`make suites`: runs CPython's network tests natively and under AppSwitch, and compares each test's outcomes."""

@@ -49,7 +49,7 @@ def main() -> int:
         for place in places.values():
             place.close()
         shutil.rmtree(public)
-    return _tell(judged, natively, options)
+    return _report(judged, natively, options)
 
 
 def _compare(
@@ -92,7 +92,7 @@ def _compare(
     return judged, {(mode, module): results[mode, NATIVE, module] for mode in places for module in options.modules}
 
 
-def _tell(judged: Sequence[Judged], natively: dict[tuple[str, str], Outcomes], options: argparse.Namespace) -> int:
+def _report(judged: Sequence[Judged], natively: dict[tuple[str, str], Outcomes], options: argparse.Namespace) -> int:
     version = subprocess.run([modules.PYTHON, "-VV"], check=True, capture_output=True, text=True).stdout
     facts = {
         "date": datetime.date.today().isoformat(),

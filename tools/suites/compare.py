@@ -1,4 +1,6 @@
-"""Outcomes of a module beside those natively: what is different is run again on both sides, and judged."""
+"""Compares a module's outcomes under AppSwitch with the native ones, and reruns unexpected differences on both
+sides.
+"""
 
 from __future__ import annotations
 
@@ -7,18 +9,18 @@ from .lanes import NATIVE, Lane, Place
 from .outcomes import Outcomes, differences
 from .verdicts import Judged, judge
 
-AGAIN = 3
+RERUNS = 3
 
 
-def beside(place: Place, module: str, transport: str, natively: Outcomes, here: Outcomes) -> Judged:
-    different = differences(natively, here)
+def beside(place: Place, module: str, transport: str, natively: Outcomes, switched: Outcomes) -> Judged:
+    different = differences(natively, switched)
     unlisted = sorted(different.keys() - reasons(transport).keys())
-    rounds = AGAIN if unlisted else 0
+    rounds = RERUNS if unlisted else 0
     return judge(
         Lane(place.mode, transport),
         module,
         natively,
-        here,
+        switched,
         different,
         [place.again(module, unlisted, NATIVE) for _ in range(rounds)],
         [place.again(module, unlisted, transport) for _ in range(rounds)],

@@ -1,4 +1,4 @@
-"""Tests that pass natively and cannot under AppSwitch, each with the reason, which docs/transparency.md has too."""
+"""CPython tests that pass natively but cannot pass under AppSwitch. docs/transparency.md gives the same reasons."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ TRANSPORTS = (UNIX, TCP)
 
 @dataclass(frozen=True)
 class Listed:
-    """`test`: an id without the leading `test.`; `reason`: as docs/transparency.md begins to say it."""
+    """A known failure. `test` is an id without the leading `test.`; `reason` quotes docs/transparency.md."""
 
     test: str
     transport: str
@@ -39,5 +39,5 @@ EXCEPTIONS = (
 
 
 def reasons(transport: str) -> dict[str, str]:
-    """The reasons of what is listed for a transport, by test."""
+    """Return the reason for each known failure over this transport, by test id."""
     return {listed.test: listed.reason for listed in EXCEPTIONS if listed.transport == transport}

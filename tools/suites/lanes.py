@@ -1,4 +1,4 @@
-"""Where a part of the tests is run: as whom, and natively or under a switch over one of the transports."""
+"""Runs CPython's test modules as a given user, either natively or under a switch over one of the transports."""
 
 from __future__ import annotations
 
@@ -21,16 +21,16 @@ from .outcomes import Outcome, read
 NATIVE = "natively"
 VIP = "10.77.0.1"
 TEST_LIMIT = 240.0
-"""Seconds that a test may take before it is taken for hung; the slowest needs 30 on an idle machine."""
+"""Seconds that a test may take before it counts as hung; the slowest needs 30 on an idle machine."""
 MODULE_LIMIT = 3600.0
 ROUNDS = 20
-"""How often a module is begun again behind a test that hung."""
+"""The maximum number of times that a module is started, since it is resumed after each test that hangs."""
 
 _RUNNER = Path(__file__).with_name("runner.py")
 
 
 def are_there() -> bool:
-    """Is the interpreter there, and its tests?"""
+    """Return whether the interpreter and its test suite are installed."""
     if not os.access(PYTHON, os.X_OK):
         return False
     return subprocess.run([PYTHON, "-c", "import test.test_socket"], stderr=subprocess.DEVNULL).returncode == 0
@@ -38,7 +38,7 @@ def are_there() -> bool:
 
 @dataclass(frozen=True)
 class Lane:
-    """`transport`: `NATIVE`, or what --transport is given."""
+    """One configuration to test: a user mode, and either `NATIVE` or a value of --transport."""
 
     mode: Mode
     transport: str
@@ -48,11 +48,11 @@ class Lane:
 
 
 class Stopped(Exception):
-    """`Place.stop` was called."""
+    """The run was cancelled by `Place.stop`."""
 
 
 class Place:
-    """A switch of a mode, and the runs of tests by its people. Close it at the end."""
+    """A switch in one user mode, which runs test modules natively or under itself. The caller must close it."""
 
     def __init__(self, mode: Mode, command: Callable[[Person], Path]) -> None:
         self.mode = mode
@@ -67,7 +67,7 @@ class Place:
         self._switch.up()
 
     def play(self, part: Part, transport: str, limit: float = TEST_LIMIT) -> dict[str, Outcome]:
-        """Run it to its end; what became of each test. Goes on behind tests that hang or end the process."""
+        """Run the tests and return their outcomes. After a test hangs or kills the process, resume with the next."""
         results = self._switch.work / f"{next(self._count)}-{part.module}.jsonl"
         argv = [PYTHON, str(self._runner), part.module, str(results), str(limit), *part.words]
         for _ in range(ROUNDS):
@@ -76,17 +76,17 @@ class Place:
                 program.wait(MODULE_LIMIT)
             finally:
                 self._end(program)
-            outcomes, over = read(results)
-            if over:
+            outcomes, finished = read(results)
+            if finished:
                 return outcomes
         raise AssertionError(f"{part.module} came to no end: {program}")
 
     def again(self, module: str, tests: Sequence[str], transport: str) -> dict[str, Outcome]:
-        """Tests of a module once more."""
+        """Rerun the given tests of a module."""
         return self.play(Part(module, only=tuple(tests)), transport)
 
     def stop(self) -> None:
-        """End what runs, and have nothing begin any more: for one who does not want to wait for `play`."""
+        """Stop the running tests and refuse new ones, so that calls of `play` in other threads end early."""
         with self._lock:
             self._stopped = True
             running = list(self._running)

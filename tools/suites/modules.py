@@ -1,4 +1,4 @@
-"""Which of CPython's test modules are run, and which of their tests are left out on every side."""
+"""Lists the CPython test modules to run, and the tests to exclude both natively and under AppSwitch."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ from dataclasses import dataclass
 
 PYTHON = "/usr/bin/python3.11"
 PACKAGE = "libpython3.11-testsuite"
-"""Debian's package of the tests; they go with Debian's interpreter of the same version."""
+"""The Debian package of the tests, which need Debian's interpreter of the same version."""
 
-#: Those that take longest first, so that the processors are busy to the end.
+#: The slowest modules come first, to keep all processors busy until the end.
 MODULES = (
     "test_asyncio",
     "test_multiprocessing_spawn",
@@ -39,17 +39,17 @@ MODULES = (
     "test_asynchat",
 )
 
-#: Resources that a module does not run without. No test needs the Internet: those of test_socketserver are on loopback.
+#: The test resources that a module requires. No test needs the Internet: test_socketserver uses only loopback.
 _RESOURCES = {"test_socketserver": ("network",)}
 
-#: vsock(7) is no network of programs' own, and its tests hang natively on some virtual machines.
+#: AppSwitch does not virtualize vsock(7), and its tests hang natively on some virtual machines.
 _LEFT_OUT = ("VSOCK",)
 
 
 @dataclass(frozen=True)
 class Part:
-    """A module, or a part of it: tests whose id begins as one of `only` says, without those that have one of `without`
-    in their id; ids without the leading `test.`.
+    """A selection of a module's tests: those whose id starts with one of `only` and contains none of `without`. Ids
+    omit the leading `test.`.
     """
 
     module: str
@@ -58,9 +58,9 @@ class Part:
 
     @property
     def words(self) -> list[str]:
-        """What tells it to runner.py."""
+        """The arguments that pass this selection to runner.py."""
         return [
             *(f"resource={name}" for name in _RESOURCES.get(self.module, ())),
-            *(f"only=test.{begin}" for begin in self.only),
+            *(f"only=test.{prefix}" for prefix in self.only),
             *(f"without={piece}" for piece in (*_LEFT_OUT, *self.without)),
         ]

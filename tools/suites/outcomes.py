@@ -1,4 +1,4 @@
-"""What became of each test, and what of that is a difference. Pure but for `read`."""
+"""Reads and writes the outcomes of CPython's tests, and finds those that differ between native and AppSwitch runs."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from pathlib import Path
 
 PASSED = ("passed", "expected")
-"""An expected failure is what the test asks for."""
+"""An expected failure counts as a pass."""
 
 
 @dataclass(frozen=True)
 class Outcome:
-    """`what`: passed, expected, skipped, failed, error, or hung (the test ended its process, or had to be ended)."""
+    """A test's result. `what` is passed, expected, skipped, failed, error, or hung (its process died or was killed)."""
 
     what: str
     seconds: float = 0.0
@@ -25,52 +25,53 @@ class Outcome:
 
 
 Outcomes = Mapping[str, Outcome]
-"""By the test's id, without the leading `test.`."""
+"""Outcomes by test id, without the leading `test.`."""
 
 ABSENT = Outcome("absent")
 
 
 def read(results: Path) -> tuple[dict[str, Outcome], bool]:
-    """The outcomes in a file that runner.py writes, and whether all tests were run."""
+    """Return the outcomes in a file that runner.py wrote, and whether all tests have run."""
     outcomes: dict[str, Outcome] = {}
-    over = False
+    finished = False
     for line in results.read_text().splitlines() if results.exists() else ():
         row = json.loads(line)
-        over = over or "over" in row
+        finished = finished or "over" in row
         if "began" in row:
             outcomes[row["began"].removeprefix("test.")] = Outcome("hung")
         elif "id" in row:
             outcomes[row["id"].removeprefix("test.")] = Outcome(row["outcome"], row["seconds"], row["told"])
-    return outcomes, over
+    return outcomes, finished
 
 
 def write(path: Path, outcomes: Outcomes) -> None:
-    """Keep the outcomes of a module that was run to its end, for `kept`."""
+    """Save the outcomes of a completed module, for `kept` to load."""
     rows = (
-        {"id": name, "outcome": one.what, "seconds": one.seconds, "told": one.told} for name, one in outcomes.items()
+        {"id": name, "outcome": outcome.what, "seconds": outcome.seconds, "told": outcome.told}
+        for name, outcome in outcomes.items()
     )
     path.write_text("".join(json.dumps(row) + "\n" for row in (*rows, {"over": True})))
 
 
 def kept(path: Path) -> dict[str, Outcome] | None:
-    """What `write` kept there, if it is whole."""
-    outcomes, over = read(path)
-    return outcomes if over else None
+    """Return the outcomes that `write` saved, or None if the file is missing or incomplete."""
+    outcomes, finished = read(path)
+    return outcomes if finished else None
 
 
-def differences(natively: Outcomes, here: Outcomes) -> dict[str, Outcome]:
-    """Tests that pass natively and do not here, with what they do here.
+def differences(natively: Outcomes, switched: Outcomes) -> dict[str, Outcome]:
+    """Return the tests that pass natively but not under AppSwitch, with their outcomes under AppSwitch.
 
-    What is neither passed nor skipped here and is no test natively is one too: a class that cannot even be set up.
+    A failure with no native counterpart also counts, such as a class whose setup fails.
     """
-    found = {
-        name: here.get(name, ABSENT)
+    regressions = {
+        name: switched.get(name, ABSENT)
         for name, outcome in natively.items()
-        if outcome.passed and not here.get(name, ABSENT).passed
+        if outcome.passed and not switched.get(name, ABSENT).passed
     }
-    strange = {
+    extra_failures = {
         name: outcome
-        for name, outcome in here.items()
+        for name, outcome in switched.items()
         if name not in natively and not outcome.passed and outcome.what != "skipped"
     }
-    return found | strange
+    return regressions | extra_failures

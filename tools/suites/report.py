@@ -1,4 +1,4 @@
-"""docs/suites.md, from what was judged and nothing else. Pure."""
+"""Renders docs/suites.md from the compared outcomes of CPython's tests. It does no I/O."""
 
 from __future__ import annotations
 
@@ -26,25 +26,28 @@ no listed reason is run three more times on both sides: one that fails natively 
 
 
 def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes], facts: Mapping[str, str]) -> str:
-    """The page. `natively`: by mode and module; `facts`: date, python, kernel."""
-    total = sum(one.natively for one in judged)
-    failed = sum(len(one.listed) + len(one.new) for one in judged)
+    """Return the page. `natively` is keyed by mode and module; `facts` has the keys date, python and kernel."""
+    total = sum(verdict.natively for verdict in judged)
+    failed = sum(len(verdict.listed) + len(verdict.new) for verdict in judged)
     figures = {"total": f"{total:,}", "failed": failed, "share": 100 * failed / total if total else 0, **facts}
     parts = ["# CPython's own network tests\n"]
     parts += [textwrap.fill(" ".join(text.format(**figures).split()), 120) + "\n" for text in _HEAD]
-    parts += ["## What passes\n", _table(judged, natively), _listed(judged), _again(judged)]
+    parts += ["## What passes\n", _table(judged, natively), _known_failures(judged), _reruns(judged)]
     return "\n".join(part for part in parts if part)
 
 
 def _table(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes]) -> str:
-    lanes = list(dict.fromkeys(one.lane for one in judged))
+    lanes = list(dict.fromkeys(verdict.lane for verdict in judged))
     modes = list(dict.fromkeys(str(lane.mode) for lane in lanes))
     columns = [(mode, transport) for mode in modes for transport in (NATIVE, *_transports(lanes, mode))]
-    cells = {(str(one.lane.mode), one.lane.transport, one.module): one.natively - _failing(one) for one in judged}
+    cells = {
+        (str(verdict.lane.mode), verdict.lane.transport, verdict.module): verdict.natively - _failing(verdict)
+        for verdict in judged
+    }
     for (mode, module), outcomes in natively.items():
         cells[mode, NATIVE, module] = sum(outcome.passed for outcome in outcomes.values())
-    modules = list(dict.fromkeys(one.module for one in judged))
-    lines = ["| module | " + " | ".join(f"{_PEOPLE[mode]}, {transport}" for mode, transport in columns) + " |"]
+    modules = list(dict.fromkeys(verdict.module for verdict in judged))
+    lines = ["| module | " + " | ".join(f"{_MODE_LABELS[mode]}, {transport}" for mode, transport in columns) + " |"]
     lines += ["|---|" + "---:|" * len(columns)]
     for module in modules:
         lines.append(f"| {module} | " + " | ".join(str(cells.get((*column, module), "-")) for column in columns) + " |")
@@ -53,19 +56,19 @@ def _table(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes
     return "\n".join(lines) + "\n"
 
 
-_PEOPLE = {"root": "root", "user-own": "user"}
+_MODE_LABELS = {"root": "root", "user-own": "user"}
 
 
 def _transports(lanes: Sequence[Lane], mode: str) -> list[str]:
     return [lane.transport for lane in lanes if str(lane.mode) == mode]
 
 
-def _failing(one: Judged) -> int:
-    return len(one.listed) + len(one.new)
+def _failing(verdict: Judged) -> int:
+    return len(verdict.listed) + len(verdict.new)
 
 
-def _listed(judged: Sequence[Judged]) -> str:
-    found = {(name, one.lane.transport) for one in judged for name in one.listed}
+def _known_failures(judged: Sequence[Judged]) -> str:
+    found = {(name, verdict.lane.transport) for verdict in judged for name in verdict.listed}
     lines = ["## What does not, and why\n", "The reasons are those of [transparency.md](transparency.md).\n"]
     for reason in dict.fromkeys(listed.reason for listed in EXCEPTIONS):
         names = [
@@ -78,8 +81,14 @@ def _listed(judged: Sequence[Judged]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _again(judged: Sequence[Judged]) -> str:
-    lines = [f"- `{name}` ({one.lane}): fails natively too, now and then" for one in judged for name in one.fickle]
-    lines += [f"- `{name}` ({one.lane}): failed, then passed three times" for one in judged for name in one.once]
-    lines += [f"- `{name}` ({one.lane}): **not listed**" for one in judged for name in one.new]
+def _reruns(judged: Sequence[Judged]) -> str:
+    lines = [
+        f"- `{name}` ({verdict.lane}): fails natively too, now and then"
+        for verdict in judged
+        for name in verdict.fickle
+    ]
+    lines += [
+        f"- `{name}` ({verdict.lane}): failed, then passed three times" for verdict in judged for name in verdict.once
+    ]
+    lines += [f"- `{name}` ({verdict.lane}): **not listed**" for verdict in judged for name in verdict.new]
     return "\n".join(["## Run again\n", *lines]) + "\n" if lines else ""

@@ -1,12 +1,13 @@
-"""Runs in the interpreter under test: one module of CPython's own tests, and a line of JSON for what each test does.
+"""Runs one module of CPython's tests in the interpreter under test, and records each outcome as a line of JSON.
 
-    python3.11 runner.py MODULE RESULTS SECONDS [resource=NAME | only=BEGINNING | without=PIECE]...
+    python3.11 runner.py MODULE RESULTS SECONDS [resource=NAME | only=PREFIX | without=SUBSTRING]...
 
-RESULTS is appended to: {"began": ID} before a test, then {"id": ID, "outcome": WORD, "seconds": S, "told": TEXT}, and
-{"over": true} at the end. Tests that RESULTS knows already are left out, so that a run can go on after one that hung: a
-test that takes longer than SECONDS ends the process, with every thread's stack on standard error. `resource` is what
-CPython's own runner calls so (-u); `only` and `without` choose tests by the beginning and by any piece of their ids.
-Standard library alone; nothing of it is AppSwitch's.
+It appends to RESULTS: {"began": ID} before a test, then {"id": ID, "outcome": WORD, "seconds": S, "told": TEXT}, and
+{"over": true} at the end. Tests already in RESULTS are skipped, so that a run can resume after a hang. A test that
+takes longer than SECONDS ends the process, with every thread's stack on standard error. `resource` is the -u option of
+CPython's own runner; `only` and `without` select tests by a prefix and by a substring of their ids.
+
+This file uses only the standard library, and imports nothing from AppSwitch.
 """
 
 from __future__ import annotations
@@ -23,8 +24,8 @@ import unittest
 from collections.abc import Iterator
 from typing import Any
 
-MOST = 6000
-"""Characters kept of what a test tells."""
+MAX_OUTPUT = 6000
+"""The number of characters of a test's failure text that are recorded."""
 
 BAD = ("failed", "error")
 _NAME = "suites_name"
@@ -37,9 +38,9 @@ class Recorder(unittest.TestResult):
         super().__init__()
         self._file = open(path, "a", encoding="utf-8", errors="backslashreplace")  # noqa: SIM115  (until the end)
         self._limit = limit
-        self._began = 0.0
+        self._started_at = 0.0
         self._outcome = "passed"
-        self._told = ""
+        self._output = ""
 
     def note(self, **row: object) -> None:
         self._file.write(json.dumps(row) + "\n")
@@ -48,15 +49,15 @@ class Recorder(unittest.TestResult):
     def startTest(self, test: unittest.TestCase) -> None:
         super().startTest(test)
         self.note(began=name_of(test))
-        self._outcome, self._told = "passed", ""
-        self._began = time.monotonic()
+        self._outcome, self._output = "passed", ""
+        self._started_at = time.monotonic()
         faulthandler.dump_traceback_later(self._limit, exit=True)
 
     def stopTest(self, test: unittest.TestCase) -> None:
         faulthandler.cancel_dump_traceback_later()
         super().stopTest(test)
-        seconds = round(time.monotonic() - self._began, 3)
-        self.note(id=name_of(test), outcome=self._outcome, seconds=seconds, told=self._told[:MOST])
+        seconds = round(time.monotonic() - self._started_at, 3)
+        self.note(id=name_of(test), outcome=self._outcome, seconds=seconds, told=self._output[:MAX_OUTPUT])
 
     def addError(self, test: unittest.TestCase, err: Any) -> None:
         super().addError(test, err)
@@ -74,8 +75,8 @@ class Recorder(unittest.TestResult):
     def addSkip(self, test: unittest.TestCase, reason: str) -> None:
         super().addSkip(test, reason)
         if name_of(test):
-            self._outcome, self._told = "skipped", reason
-        elif not hasattr(test, "test_case"):  # a part of a test has one; this is a whole class or module
+            self._outcome, self._output = "skipped", reason
+        elif not hasattr(test, "test_case"):  # subtests have this attribute; this is a whole class or module
             self.note(id=test.id(), outcome="skipped", seconds=0, told=reason)
 
     def addExpectedFailure(self, test: unittest.TestCase, err: Any) -> None:
@@ -84,15 +85,15 @@ class Recorder(unittest.TestResult):
 
     def addUnexpectedSuccess(self, test: unittest.TestCase) -> None:
         super().addUnexpectedSuccess(test)
-        self._outcome, self._told = "failed", "unexpected success"
+        self._outcome, self._output = "failed", "unexpected success"
 
     def _failed(self, test: unittest.TestCase, outcome: str, err: Any) -> None:
-        told = "".join(unittest.TestResult._exc_info_to_string(self, err, test))  # type: ignore[attr-defined]
+        traceback = "".join(unittest.TestResult._exc_info_to_string(self, err, test))  # type: ignore[attr-defined]
         if name_of(test):
-            self._told = self._told + told if self._outcome in BAD else told
+            self._output = self._output + traceback if self._outcome in BAD else traceback
             self._outcome = outcome
-        else:  # setUpClass, setUpModule and their like
-            self.note(id=test.id(), outcome=outcome, seconds=0, told=told[:MOST])
+        else:  # setUpClass, setUpModule and similar
+            self.note(id=test.id(), outcome=outcome, seconds=0, told=traceback[:MAX_OUTPUT])
 
 
 def tests_of(suite: unittest.TestSuite) -> Iterator[unittest.TestCase]:
@@ -104,19 +105,19 @@ def tests_of(suite: unittest.TestSuite) -> Iterator[unittest.TestCase]:
 
 
 def name_of(test: unittest.TestCase) -> str:
-    """What `name` gave it; empty for a part of a test, and for a class or module that unittest reports as a test."""
+    """Return the test's unique id, or "" for a subtest and for a class or module that unittest reports as a test."""
     return str(getattr(test, _NAME, ""))
 
 
 def name(tests: list[unittest.TestCase]) -> None:
-    """Give each its id, made to occur once."""
+    """Give each test a unique id, by numbering duplicates."""
     seen: collections.Counter[str] = collections.Counter()
     for test in tests:
         seen[test.id()] += 1
         setattr(test, _NAME, test.id() + (f"#{seen[test.id()]}" if seen[test.id()] > 1 else ""))
 
 
-def known(results: str) -> set[str]:
+def recorded_ids(results: str) -> set[str]:
     if not os.path.exists(results):
         return set()
     with open(results, encoding="utf-8") as file:
@@ -125,10 +126,10 @@ def known(results: str) -> set[str]:
 
 
 def main() -> None:
-    module, results, limit, *words = sys.argv[1:]
+    module, results, limit, *args = sys.argv[1:]
     chosen: dict[str, list[str]] = {"resource": [], "only": [], "without": []}
-    for word in words:
-        kind, _, value = word.partition("=")
+    for arg in args:
+        kind, _, value = arg.partition("=")
         chosen[kind].append(value)
     sys.path.pop(0)  # the directory of this file
     faulthandler.enable()
@@ -137,7 +138,7 @@ def main() -> None:
     support.verbose = 0
     tests = list(tests_of(unittest.defaultTestLoader.loadTestsFromName("test." + module)))
     name(tests)
-    done = known(results)
+    done = recorded_ids(results)
     suite = unittest.TestSuite(
         test
         for test in tests
@@ -145,7 +146,7 @@ def main() -> None:
         and name_of(test).startswith(tuple(chosen["only"]) or "")
         and not any(piece in name_of(test) for piece in chosen["without"])
     )
-    del tests  # the suite lets go of each that was run: many collect garbage, which takes long where nothing ever goes
+    del tests  # lets the suite free finished tests: many tests run the garbage collector, which is slow on a large heap
     recorder = Recorder(results, float(limit))
     here = os.getcwd()
     with tempfile.TemporaryDirectory(dir=here) as directory:  # for the files that tests make
@@ -155,7 +156,7 @@ def main() -> None:
     recorder.note(over=True)
     sys.stdout.flush()
     sys.stderr.flush()
-    os._exit(0)  # threads that a failed test left behind must not keep the process
+    os._exit(0)  # threads that a failed test left behind must not keep the process alive
 
 
 if __name__ == "__main__":

@@ -1,4 +1,4 @@
-"""What a difference comes to, after the test was run again on both sides. Pure."""
+"""Classifies each test whose outcome differs under AppSwitch, using its reruns on both sides. It does no I/O."""
 
 from __future__ import annotations
 
@@ -12,10 +12,10 @@ from .outcomes import ABSENT, Outcome, Outcomes
 
 @dataclass
 class Judged:
-    """The tests of one module in one lane, beside the same natively.
+    """The results of one module in one lane (user mode and transport), compared with the native run.
 
-    `listed`: differences that exceptions.py has. `fickle`: that fail natively too, now and then. `once`: that failed
-    here and then passed at each go. `new`: all others; there must be none.
+    `listed` are the known failures of exceptions.py. `fickle` tests sometimes fail natively too. `once` tests failed
+    under AppSwitch but passed every rerun. `new` holds all other failures, and must be empty.
     """
 
     lane: Lane
@@ -32,21 +32,21 @@ def judge(
     lane: Lane,
     module: str,
     natively: Outcomes,
-    here: Outcomes,
+    switched: Outcomes,
     different: Mapping[str, Outcome],
     natively_again: Sequence[Outcomes],
-    here_again: Sequence[Outcomes],
+    switched_again: Sequence[Outcomes],
 ) -> Judged:
-    """`different`: as outcomes.differences() gives them; what is unlisted of that was run again."""
+    """Classify `different`, the result of outcomes.differences(). Only its unlisted tests have been rerun."""
     ran = [name for name, outcome in natively.items() if outcome.passed]
-    judged = Judged(lane, module, len(ran), sum(here.get(name, ABSENT).passed for name in ran))
+    judged = Judged(lane, module, len(ran), sum(switched.get(name, ABSENT).passed for name in ran))
     known = reasons(lane.transport)
     for name, outcome in different.items():
         if name in known:
             judged.listed.append(name)
         elif any(not again.get(name, ABSENT).passed for again in natively_again):
             judged.fickle.append(name)
-        elif here_again and all(again.get(name, ABSENT).passed for again in here_again):
+        elif switched_again and all(again.get(name, ABSENT).passed for again in switched_again):
             judged.once.append(name)
         else:
             judged.new[name] = outcome
