@@ -1,4 +1,4 @@
-"""One host: `python -m bench [--quick] [--only CASE]… [--again] [--write DIR]` writes docs/benchmarks.md."""
+"""The single-host benchmarks: `python -m bench [--quick] [--only CASE]… [--again] [--write DIR]`. See page.py."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ CASES: dict[str, Callable[[Lab], None]] = {
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
-    """One case after another; what is not installed is left out and told."""
+    """Run the cases in order. Skip and report a case that cannot run, e.g. because a tool is missing."""
     for case in cases:
         try:
             CASES[case](lab)
@@ -34,7 +34,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    """The page and its chart."""
+    """Return the contents of docs/benchmarks.md and its chart, by file name."""
     chart = {"benchmarks.svg": plot.svg(run.results)} if run.results.has(throughput.CASE) else {}
     return {"benchmarks.md": host.markdown(run)} | chart
 

@@ -1,6 +1,6 @@
-"""How long `app up -d` takes until ten parts are ready, beside a native start: `python -m bench.app [ROUNDS]`.
+"""Times `app up -d` until ten parts are ready, compared with a native start: `python -m bench.app [ROUNDS]`.
 
-Each part is a small server in Python. Natively, a part starts as soon as the one that it needs accepts a connection.
+Each part (an entry of app.toml) is a small Python server. Natively, a part starts once its dependency listens.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ SHAPES = {"independent": False, "a chain of needs": True}
 PEER = sys.executable, "-I", str(Path(__file__).with_name("peer.py"))
 
 
-def server(port: int) -> list[str]:
+def server_command(port: int) -> list[str]:
     return [*PEER, "server", "127.0.0.1", str(port), "blocking"]
 
 
@@ -32,10 +32,10 @@ def free_ports() -> list[int]:
         return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(PARTS)]
 
 
-def document(ports: list[int], is_chain: bool) -> str:
+def app_toml(ports: list[int], is_chain: bool) -> str:
     lines = ["name = 'bench'"]
     for number, port in enumerate(ports):
-        lines += [f"[part{number}]", f"run = {json.dumps(server(port), ensure_ascii=False)}", f"ready = {port}"]
+        lines += [f"[part{number}]", f"run = {json.dumps(server_command(port), ensure_ascii=False)}", f"ready = {port}"]
         lines += [f"needs = ['part{number - 1}']"] if is_chain and number else []
     return "\n".join(lines)
 
@@ -48,53 +48,55 @@ def await_listener(port: int) -> None:
     until(accepts, f"a listener at port {port}", 60.0, pause=0.002)
 
 
-def natively(ports: list[int], is_chain: bool) -> float:
+def time_native_start(ports: list[int], is_chain: bool) -> float:
     with Procs() as procs:
-        began = time.monotonic()
+        started_at = time.monotonic()
         for port in ports:
-            procs.spawn(server(port))
+            procs.spawn(server_command(port))
             if is_chain:
                 await_listener(port)
         for port in ports:
             await_listener(port)
-        return time.monotonic() - began
+        return time.monotonic() - started_at
 
 
-def with_app(file: Path, switch_is_up: bool) -> float:
+def time_app_up(file: Path, switch_is_up: bool) -> float:
     with Procs() as procs, ExitStack() as stack:
         switch = Switch(procs, file.with_name("run"))
         env = {**switch.env, "XDG_STATE_HOME": str(file.with_name("state"))}
-        stack.push(switch)  # also the one that `app up` starts is taken down
+        stack.push(switch)  # also stops a switch that `app up` starts
         if switch_is_up:
             switch.__enter__()
         log = file.with_name("up.log")
         try:
-            began = time.monotonic()
+            started_at = time.monotonic()
             up = procs.spawn([command(), "app", "up", "-d", "--timeout", "60s", "--file", str(file)], err=log, env=env)
-            if up.wait():  # without a timeout, which would poll every 50 ms
+            if up.wait():  # no timeout, because a wait with one polls every 50 ms
                 raise Unavailable(f"`appswitch app up` failed:\n{log.read_text(errors='replace')}")
-            return time.monotonic() - began
+            return time.monotonic() - started_at
         finally:
             with suppress(Unavailable):
                 procs.run([command(), "app", "down", "--file", str(file)], env=env)
 
 
 def main(rounds: int) -> None:
-    taken: dict[str, list[tuple[float, float, float]]] = {shape: [] for shape in SHAPES}
-    with tempfile.TemporaryDirectory(prefix="as-bench-", dir="/tmp") as place:
-        file = Path(place, "app.toml")
+    samples: dict[str, list[tuple[float, float, float]]] = {shape: [] for shape in SHAPES}
+    with tempfile.TemporaryDirectory(prefix="as-bench-", dir="/tmp") as folder:
+        file = Path(folder, "app.toml")
         for _ in range(rounds):
             for shape, is_chain in SHAPES.items():
                 ports = free_ports()
-                file.write_text(document(ports, is_chain))
-                taken[shape].append((natively(ports, is_chain), with_app(file, True), with_app(file, False)))
+                file.write_text(app_toml(ports, is_chain))
+                samples[shape].append(
+                    (time_native_start(ports, is_chain), time_app_up(file, True), time_app_up(file, False))
+                )
     print(", ".join(machine.describe().values()))
     print(f"Medians of {rounds} rounds. The target is a difference of at most {TARGET:g} s.")
     print(f"| {PARTS} parts | the switch was | natively | `app up -d` | difference | target |")
     print("|---|---|---|---|---|---|")
-    for shape, times in taken.items():
-        native, *ours = map(median, zip(*times, strict=True))
-        for state, seconds in zip(("up", "down"), ours, strict=True):
+    for shape, times in samples.items():
+        native, *app_up = map(median, zip(*times, strict=True))
+        for state, seconds in zip(("up", "down"), app_up, strict=True):
             verdict = "met" if seconds - native <= TARGET else "missed"
             print(f"| {shape} | {state} | {native:.2f} s | {seconds:.2f} s | {seconds - native:+.2f} s | {verdict} |")
 

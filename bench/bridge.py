@@ -13,17 +13,17 @@ SERVER_ADDRESS = ADDRESSES[0]
 
 
 class Bridge:
-    """Two namespaces, or three; `ends` are what a command that is to run in each begins with, by address."""
+    """Two or three bridged namespaces. `ends` has the command prefix that enters each, in the order of ADDRESSES."""
 
     def __init__(self, procs: Procs, count: int = 2) -> None:
-        """Build it. Raises Unavailable when a tool or the permission is missing."""
-        middle = Namespace(procs)
-        namespaces = [Namespace(procs, middle) for _ in range(count)]
-        middle.ip("link add bench0 type bridge")
-        middle.ip("link set bench0 up")
+        """Create the namespaces and the bridge. Raises Unavailable if a tool or the permission is missing."""
+        bridge = Namespace(procs)
+        namespaces = [Namespace(procs, bridge) for _ in range(count)]
+        bridge.ip("link add bench0 type bridge")
+        bridge.ip("link set bench0 up")
         for number, (end, address) in enumerate(zip(namespaces, ADDRESSES, strict=False)):
-            middle.ip(f"link add port{number} type veth peer name eth0 netns {end.pid}")
-            middle.ip(f"link set port{number} master bench0 up")
+            bridge.ip(f"link add port{number} type veth peer name eth0 netns {end.pid}")
+            bridge.ip(f"link set port{number} master bench0 up")
             end.ip(f"addr add {address}/24 dev eth0")
             end.ip("link set eth0 up")
         self.ends = [end.enter for end in namespaces]

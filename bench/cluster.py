@@ -1,8 +1,7 @@
-"""Five hosts: `python -m bench.cluster [--quick] [--only CASE]… [--again] [--write DIR]` writes
-docs/cluster-benchmarks.md.
+"""Benchmarks a cluster of five hosts for docs/cluster-benchmarks.md: `python -m bench.cluster` (options: page.py).
 
-Hosts are network namespaces on a bridge, those of the tests (tests/support/hosts.py); needs root and a C compiler.
-Native TCP is measured between the same two namespaces, in turn with AppSwitch.
+The hosts are network namespaces on a bridge (tests/support/hosts.py). This needs root and a C compiler.
+Native TCP is measured between the same two namespaces, alternating with AppSwitch.
 """
 
 from __future__ import annotations
@@ -40,20 +39,20 @@ from system.service.acting import SOURCES, Actor, start_actor
 HOSTS = 5
 NATIVE, APPSWITCH = "native", Lab.APPSWITCH
 PAIRS = {NATIVE: (0, 1), Lab.NO_CORE: (2, 3), APPSWITCH: (0, 1)}
-"""The client's host and the server's."""
+"""The indexes of each variant's client host and server host."""
 PINNED, UNPINNED = "one core", "unpinned"
 PLACEMENTS: dict[str, int | None] = {PINNED: 0, UNPINNED: None}
 ROLES = {"blocking": 7000, "polling": 7001, "echo": 7002, "iperf": 5001}
-"""What the server's host serves, and where."""
+"""The port of each kind of server."""
 SIZES = {"8 KiB": 8 << 10, "128 KiB": 128 << 10}
-_WATCH = 0.0003
-"""Seconds between two looks into the tables of all hosts."""
-_LONG = 60.0
+_POLL_INTERVAL = 0.0003
+"""Seconds between polls of the hosts' service tables."""
+_TIMEOUT = 60.0
 
 
 @dataclass
 class Cluster:
-    """Five hosts, up and joined, and a look into the service table of each."""
+    """Five hosts that form a cluster, and a read-only handle on the service table of each."""
 
     lab: Lab
     hosts: Hosts
@@ -70,21 +69,21 @@ class Cluster:
         self.tables = [Table(f"{host.run_dir}/table", readonly=True) for host in self.hosts]
 
     def await_members(self, count: int) -> None:
-        """Wait until every host that is up knows so many live members."""
+        """Wait until each of the first `count` hosts sees at least `count` live members."""
         for host in list(self.hosts)[:count]:
-            until(lambda host=host: len(host.members("alive")) >= count, "a joined cluster", _LONG, 0.1)  # type: ignore[misc]
+            until(lambda host=host: len(host.members("alive")) >= count, "a joined cluster", _TIMEOUT, 0.1)  # type: ignore[misc]
 
-    def known(self, vip: bytes, port: int, present: bool, hosts: int = HOSTS) -> list[int]:
-        """Monotonic nanoseconds at which each host's table had (or had no more) a row; ends when all have."""
+    def await_service(self, vip: bytes, port: int, present: bool, hosts: int = HOSTS) -> list[int]:
+        """Wait until the service appears in (or leaves) each host's table. Return the times, in monotonic ns."""
         times = [0] * hosts
-        deadline = time.monotonic() + _LONG
+        deadline = time.monotonic() + _TIMEOUT
         while not all(times):
             for number, table in enumerate(self.tables[:hosts]):
                 if not times[number] and bool(table.lookup(vip, port)[0]) == present:
                     times[number] = time.monotonic_ns()
             if time.monotonic() > deadline:
                 raise Unavailable(f"a row did not {'come to' if present else 'go from'} every host")
-            time.sleep(_WATCH)
+            time.sleep(_POLL_INTERVAL)
         return times
 
     def close(self) -> None:
@@ -94,44 +93,44 @@ class Cluster:
 
 
 def propagation(cluster: Cluster, samples: int) -> None:
-    """New listeners of the first host, closed ones, and killed programs: until all five tables say so."""
+    """Measure how long a new listener, a closed listener and a killed program take to reach all five tables."""
     put = cluster.lab.results.put
-    few = max(1, samples // 5)  # of what takes long
+    slow_samples = max(1, samples // 5)  # for the slow measurements
     first = cluster.hosts[0]
     vip = pack("10.99.0.1")
-    actor = _actor(cluster, first, "10.99.0.1")
+    actor = _start_actor(cluster, first, "10.99.0.1")
     actor("found = {}")
     for name, act, present, count in (
         ("new listener", "found[{0}] = listen({0})", True, samples),
-        ("closed listener", "found.pop({0}).close()", False, few),
+        ("closed listener", "found.pop({0}).close()", False, slow_samples),
     ):
-        taken = []
+        timings = []
         for port in range(1000, 1000 + count):
-            began = actor(f"began = time.monotonic_ns(); {act.format(port)}") or actor("began")
-            taken.append((max(cluster.known(vip, port, present)) - began) / 1e6)
-        put("propagation", name, APPSWITCH, taken)
+            started_at = actor(f"began = time.monotonic_ns(); {act.format(port)}") or actor("began")
+            timings.append((max(cluster.await_service(vip, port, present)) - started_at) / 1e6)
+        put("propagation", name, APPSWITCH, timings)
     actor.close()
-    taken = []
-    for start in range(0, few, 10):
-        killed = [_actor(cluster, first, "10.99.0.2") for _ in range(min(10, few - start))]
-        for port, one in enumerate(killed, 2000 + start):
-            one(f"l = listen({port})")
-            cluster.known(pack("10.99.0.2"), port, True)
-        for port, one in enumerate(killed, 2000 + start):
-            began = time.monotonic_ns()
-            one.program.process.kill()
-            taken.append((max(cluster.known(pack("10.99.0.2"), port, False)) - began) / 1e6)
-            one.close()
-    put("propagation", "killed program", APPSWITCH, taken)
+    timings = []
+    for start in range(0, slow_samples, 10):
+        killed = [_start_actor(cluster, first, "10.99.0.2") for _ in range(min(10, slow_samples - start))]
+        for port, victim in enumerate(killed, 2000 + start):
+            victim(f"l = listen({port})")
+            cluster.await_service(pack("10.99.0.2"), port, True)
+        for port, victim in enumerate(killed, 2000 + start):
+            started_at = time.monotonic_ns()
+            victim.program.process.kill()
+            timings.append((max(cluster.await_service(pack("10.99.0.2"), port, False)) - started_at) / 1e6)
+            victim.close()
+    put("propagation", "killed program", APPSWITCH, timings)
 
 
-def _actor(cluster: Cluster, host: Host, ip: str) -> Actor:
+def _start_actor(cluster: Cluster, host: Host, ip: str) -> Actor:
     return start_actor(host, SOURCES, sys.executable, ip=ip)
 
 
 @dataclass
 class Pair:
-    """Client and server of a variant on two hosts, on one core or free."""
+    """The client host and server host of a variant. Their processes are pinned to `cpu`, unless it is None."""
 
     cluster: Cluster
     variant: str
@@ -145,8 +144,10 @@ class Pair:
                 os.sched_setaffinity(pid, range(os.cpu_count() or 1) if self.cpu is None else {self.cpu})
 
     def _start(self, host: Host, argv: Sequence[str], name: str | None = None) -> Program:
-        words = list(argv) if self.cpu is None else ["taskset", "-c", str(self.cpu), *argv]
-        return host.start(words, "native", MYSELF) if self.variant == NATIVE else host.run(words, name=name)
+        command_line = list(argv) if self.cpu is None else ["taskset", "-c", str(self.cpu), *argv]
+        return (
+            host.start(command_line, "native", MYSELF) if self.variant == NATIVE else host.run(command_line, name=name)
+        )
 
     def serve(self, stack: ExitStack, argv: Sequence[str], port: int) -> None:
         """Start a server, and wait until the client can reach it."""
@@ -157,20 +158,20 @@ class Pair:
             for host in (self.server, self.client):
                 host.wait_service(self.name, port)
 
-    def begin(self, argv: Sequence[str]) -> Program:
-        """Start a client; `{}` in its words is the server's name or address."""
-        return self._start(self.client, [word.format(self.name) for word in argv])
+    def start_client(self, argv: Sequence[str]) -> Program:
+        """Start a client. `{}` in its arguments is replaced by the server's name or address."""
+        return self._start(self.client, [arg.format(self.name) for arg in argv])
 
     def run(self, argv: Sequence[str]) -> str:
-        return _printed(self.begin(argv))
+        return _await_output(self.start_client(argv))
 
     def add(self, case: str, cell: str, value: float) -> None:
         results = self.cluster.lab.results
         results.put(case, cell, self.variant, [*results.get(case, cell, self.variant).samples, value])
 
 
-def _printed(program: Program) -> str:
-    if program.wait(_LONG):
+def _await_output(program: Program) -> str:
+    if program.wait(_TIMEOUT):
         raise Unavailable(f"{program}")
     return program.output()
 
@@ -184,7 +185,7 @@ def _await_native(host: Host, port: int) -> None:
 
 
 def between_two(cluster: Cluster) -> None:
-    """Connect, exchange and throughput from one host to another, in turn with native TCP."""
+    """Measure connects, exchanges and throughput between two hosts, alternating with native TCP."""
     lab = cluster.lab
     count = lab.settings.transactions
     for placement, cpu in PLACEMENTS.items():
@@ -197,19 +198,19 @@ def between_two(cluster: Cluster) -> None:
             for number in range(lab.settings.rounds):
                 lab.say(f"between two hosts, {placement}: round {number + 1} of {lab.settings.rounds}")
                 for pair in pairs:
-                    _round(pair, placement, count)
+                    _measure_round(pair, placement, count)
 
 
-def _round(pair: Pair, placement: str, count: int) -> None:
+def _measure_round(pair: Pair, placement: str, count: int) -> None:
     lab, counts = pair.cluster.lab, [str(count // 10), str(count)]
 
     def add(case: str, cell: str, value: float) -> None:
         pair.add(case, f"{cell}, {placement}", value)
 
     for role in ("blocking", "polling"):
-        taken = parse_transactions(pair.run([*lab.transact, "client", "{}", str(ROLES[role]), *counts]))
-        add("connect", f"{role} server", taken.connect)
-        add("transaction", f"{role} server", taken.median)
+        timings = parse_transactions(pair.run([*lab.transact, "client", "{}", str(ROLES[role]), *counts]))
+        add("connect", f"{role} server", timings.connect)
+        add("transaction", f"{role} server", timings.median)
     lines = pair.run([*lab.transact, "exchange", "{}", str(ROLES["echo"]), *counts]).split()
     add("exchange", "1 byte each way", quantile([int(line) / 1000 for line in lines], 0.5))
     for size, length in SIZES.items():
@@ -219,7 +220,7 @@ def _round(pair: Pair, placement: str, count: int) -> None:
 
 
 def busy(cluster: Cluster) -> None:
-    """New connections while kept ones keep all processors busy."""
+    """Measure the rate of new connections while persistent connections keep all cores busy."""
     need("nginx", "wrk")
     lab, pairs = cluster.lab, [Pair(cluster, variant) for variant in PAIRS]
     wrk = ["wrk", "-t1", "-c8", f"-d{max(1, round(3 * lab.settings.requests_s))}s", "--timeout", "5s", "http://{}/"]
@@ -230,55 +231,58 @@ def busy(cluster: Cluster) -> None:
         for pair in pairs * lab.settings.rounds:
             with ExitStack() as clients:
                 clients.callback(
-                    pair.begin(["redis-benchmark", "-h", "{}", "-t", "set", "-c", "4", "-n", "9999999"]).stop
+                    pair.start_client(["redis-benchmark", "-h", "{}", "-t", "set", "-c", "4", "-n", "9999999"]).stop
                 )
-                asking = {report.KEPT: pair.begin(wrk), report.NEW: pair.begin([*wrk, "-H", "Connection: close"])}
-                for cell, program in asking.items():
-                    pair.add("busy", cell, web.parse(_printed(program)))
+                load_generators = {
+                    report.KEPT: pair.start_client(wrk),
+                    report.NEW: pair.start_client([*wrk, "-H", "Connection: close"]),
+                }
+                for cell, program in load_generators.items():
+                    pair.add("busy", cell, web.parse(_await_output(program)))
 
 
 def delayed_link(cluster: Cluster) -> None:
-    """New connections between two more hosts, which only a link with delay joins."""
+    """Measure new connections between two extra hosts that are joined only by a link with latency."""
     with closing(Hosts(2, lambda person: Path(command()), networks=0)) as hosts:
         delay.run(cluster.lab, hosts)
 
 
 def failure(cluster: Cluster, times: int) -> None:
-    """A host that is killed as if its power had gone: until its rows are gone from all the others."""
+    """Kill a host as a power cut would, and measure the time until all other hosts have removed its services."""
     *_, last = cluster.hosts
     vip = pack("10.99.0.3")
-    taken = []
+    timings = []
     for _ in range(times):
-        actor = _actor(cluster, last, "10.99.0.3")
+        actor = _start_actor(cluster, last, "10.99.0.3")
         actor("l = listen(80)")
-        cluster.known(vip, 80, True)
-        began = time.monotonic_ns()
+        cluster.await_service(vip, 80, True)
+        started_at = time.monotonic_ns()
         last.kill()
-        taken.append((max(cluster.known(vip, 80, False, HOSTS - 1)) - began) / 1e9)
+        timings.append((max(cluster.await_service(vip, 80, False, HOSTS - 1)) - started_at) / 1e9)
         actor.close()
         token = cluster.hosts[0].cli("token").strip()
         cluster.tables.pop().close()
         last.up("--join", token)
         cluster.tables.append(Table(f"{last.run_dir}/table", readonly=True))
         cluster.await_members(HOSTS)
-    cluster.lab.results.put("failure", "killed host", APPSWITCH, taken)
+    cluster.lab.results.put("failure", "killed host", APPSWITCH, timings)
 
 
 def idle(cluster: Cluster, seconds: float) -> None:
-    """What a cluster with nothing to do costs a host: processor time and bytes on the wire."""
+    """Measure what an idle cluster costs each host in CPU time and in bytes sent."""
     hosts = list(cluster.hosts)
     pids = [host.processes() for host in hosts]
-    time.sleep(5.0)  # what came before has died away
-    before = [(_cpu_ms(found), _wire_bytes(host)) for host, found in zip(hosts, pids, strict=True)]
+    time.sleep(5.0)  # let the activity of earlier cases settle
+    before = [(_cpu_ms(host_pids), _wire_bytes(host)) for host, host_pids in zip(hosts, pids, strict=True)]
     time.sleep(seconds)
-    after = [(_cpu_ms(found), _wire_bytes(host)) for host, found in zip(hosts, pids, strict=True)]
+    after = [(_cpu_ms(host_pids), _wire_bytes(host)) for host, host_pids in zip(hosts, pids, strict=True)]
     put = cluster.lab.results.put
     put("idle", "CPU", APPSWITCH, [(b[0] - a[0]) / seconds for a, b in zip(before, after, strict=True)])
     put("idle", "sent", APPSWITCH, [(b[1] - a[1]) / seconds for a, b in zip(before, after, strict=True)])
 
 
 def _cpu_ms(pids: Sequence[int]) -> float:
-    """User and system time of processes so far in ms (proc_pid_stat(5), fields 14 and 15)."""
+    """Return the total user and system time of these processes in ms (proc_pid_stat(5), fields 14 and 15)."""
     ticks = 0
     for pid in pids:
         fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
@@ -287,7 +291,7 @@ def _cpu_ms(pids: Sequence[int]) -> float:
 
 
 def _wire_bytes(host: Host) -> int:
-    """Bytes that a host has sent, link headers included."""
+    """Return the bytes that a host has sent, including link-layer headers."""
     lines = host.namespace.do("cat", "/proc/thread-self/net/dev").splitlines()
     [line] = [line for line in lines if line.strip().startswith("eth0:")]
     return int(line.split()[9])
@@ -304,7 +308,7 @@ CASES: dict[str, Callable[[Cluster], None]] = {
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
-    """One case after another on the same hosts."""
+    """Run the cases in order, on the same hosts."""
     if os.geteuid() != 0:
         raise Unavailable("the hosts of a cluster are namespaces on a bridge: run it as root")
     cluster = Cluster(lab, Hosts(HOSTS, lambda person: Path(command())))
@@ -321,9 +325,9 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    """The section of bench/secure.py stays as it is."""
-    kept = section_of((page.ROOT / "docs" / secure.FILE).read_text(), secure.HEADING)
-    return {secure.FILE: replace_section(report.markdown(run), secure.HEADING, kept)}
+    """Render the page, preserving the section that bench/secure.py writes."""
+    section = section_of((page.ROOT / "docs" / secure.FILE).read_text(), secure.HEADING)
+    return {secure.FILE: replace_section(report.markdown(run), secure.HEADING, section)}
 
 
 PAGE = page.Page("cluster-benchmarks", list(CASES), measure, write)

@@ -1,6 +1,6 @@
-"""Two containers on Docker's bridge, and under AppSwitch: the paper's Figure 3, two servers, and the start.
+"""Compares two containers on Docker's bridge and under AppSwitch: throughput (the paper's Figure 3), requests, start.
 
-The engine is that of the tests, in namespaces of its own: tests/ must be on the path.
+It uses the tests' Docker engine, which runs in its own namespaces, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ _SERVERS = "mkdir -p /var/lib/nginx; nginx -e stderr -c /nginx.conf; iperf -s & 
 _CLOCKS = "cat /proc/uptime; head -1 /proc/stat"
 
 Sample = tuple[float, float]
-"""A figure, and the processor time that goes with it."""
+"""A measured value, and the CPU time that it cost."""
 
 
 class Pair:
-    """A container with the servers and one for the clients; `run` starts such."""
+    """A server container and a client container. `run` is the `docker run` command that starts them."""
 
     def __init__(self, lab: Lab, machine: Machine, run: str, name: str) -> None:
         self._settings, self._machine, self._run = lab.settings, machine, run
@@ -44,52 +44,56 @@ class Pair:
         machine.until(f"docker exec {self._client} redis-cli -h {self._server} config set save ''")
 
     def _timed(self, command: str, *, inside: bool = True) -> tuple[str, float, float]:
-        """What it says, its seconds, and the processor seconds of the whole machine meanwhile."""
+        """Run a command. Return its output, its duration, and the whole machine's CPU seconds during it."""
         script = f"{_CLOCKS}; {command}; {_CLOCKS}"
-        code, said = self._machine.attempt(f"docker exec {self._client} sh -ec '{script}'" if inside else script)
+        code, output = self._machine.attempt(f"docker exec {self._client} sh -ec '{script}'" if inside else script)
         if code:
-            raise Unavailable(brief(said))
-        began, before, *lines, ended, after = said.splitlines()
-        return "\n".join(lines), float(ended.split()[0]) - float(began.split()[0]), _busy(after) - _busy(before)
+            raise Unavailable(brief(output))
+        started_at, before, *lines, ended_at, after = output.splitlines()
+        return (
+            "\n".join(lines),
+            float(ended_at.split()[0]) - float(started_at.split()[0]),
+            _busy_seconds(after) - _busy_seconds(before),
+        )
 
     def throughput(self, cell: str) -> Sample:
-        """Gbit/s, and nanoseconds for a KiB."""
+        """Return the throughput in Gbit/s, and the CPU nanoseconds per KiB."""
         seconds = 3 * self._settings.transfer_s
-        said, _, busy = self._timed(f"iperf -c {self._server} -l {report.SIZES[cell]} -t {seconds:.2f} -y C")
-        count, rate = _numbers(r"^(?:[^,]*,){7}([1-9]\d*),(\d+)", said)
+        output, _, busy = self._timed(f"iperf -c {self._server} -l {report.SIZES[cell]} -t {seconds:.2f} -y C")
+        count, rate = _parse_numbers(r"^(?:[^,]*,){7}([1-9]\d*),(\d+)", output)
         return rate / 1e9, 1e9 * busy / (count / 1024)
 
     def requests(self, cell: str) -> Sample:
-        """Thousands a second, and microseconds for one."""
+        """Return thousands of requests per second, and the CPU microseconds per request."""
         if cell == report.REDIS:
             count = 100.0 * self._settings.transactions
-            said, _, busy = self._timed(f"redis-benchmark -h {self._server} -t get -n {count:.0f} --csv")
-            [rate] = _numbers(r'"GET","([\d.]+)', said)
+            output, _, busy = self._timed(f"redis-benchmark -h {self._server} -t get -n {count:.0f} --csv")
+            [rate] = _parse_numbers(r'"GET","([\d.]+)', output)
         else:
             header = '-H "Connection: close"' if cell == report.NGINX_NEW else ""
-            said, _, busy = self._timed(
+            output, _, busy = self._timed(
                 f"wrk -t1 -c16 -d{self._settings.requests_s:.0f} {header} http://{self._server}:80/"
             )
-            count, rate = _numbers(r"([1-9]\d*) requests in.*\nRequests/sec: +([\d.]+)", said)
+            count, rate = _parse_numbers(r"([1-9]\d*) requests in.*\nRequests/sec: +([\d.]+)", output)
         return rate / 1e3, 1e6 * busy / count
 
     def start(self, _cell: str) -> Sample:
-        """Milliseconds, of the clock and of the processors."""
+        """Return the elapsed and the CPU milliseconds per container start."""
         count = self._settings.starts // 5
         _, seconds, busy = self._timed("; ".join([f"{self._run} --rm {BOX} true"] * count), inside=False)
         return 1e3 * seconds / count, 1e3 * busy / count
 
 
-def _busy(line: str) -> float:
+def _busy_seconds(line: str) -> float:
     user, nice, system, _, _, interrupts, soft = map(int, line.split()[1:8])  # proc_stat(5)
     return (user + nice + system + interrupts + soft) / os.sysconf("SC_CLK_TCK")
 
 
-def _numbers(pattern: str, said: str) -> list[float]:
-    found = re.search(pattern, said, re.MULTILINE)
-    if found is None:
-        raise Unavailable(f"errors, or no figure: {brief(said)}")
-    return [float(text) for text in found.groups()]
+def _parse_numbers(pattern: str, output: str) -> list[float]:
+    match = re.search(pattern, output, re.MULTILINE)
+    if match is None:
+        raise Unavailable(f"errors, or no figure: {brief(output)}")
+    return [float(text) for text in match.groups()]
 
 
 _CASES: dict[str, tuple[Sequence[str], Callable[[Pair, str], Sample]]] = {
@@ -99,7 +103,7 @@ _CASES: dict[str, tuple[Sequence[str], Callable[[Pair, str], Sample]]] = {
 }
 
 
-def _keep(lab: Lab, case: str, cell: str, variant: str, samples: list[Sample]) -> None:
+def _record(lab: Lab, case: str, cell: str, variant: str, samples: list[Sample]) -> None:
     lab.results.put(case, cell, variant, [figure for figure, _ in samples])
     lab.results.put(case + report.CPU, cell, variant, [time for _, time in samples])
 
@@ -116,9 +120,9 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
                 report.APPSWITCH: Pair(lab, machine, dockerd.RUN, "server"),
             }
             for case in cases:
-                cells, one = _CASES[case]
-                variants = {name: partial(one, pair) for name, pair in pairs.items()}
-                lab.alternate(case, cells, dict(variants), partial(_keep, lab, case))
+                cells, measure_cell = _CASES[case]
+                variants = {name: partial(measure_cell, pair) for name, pair in pairs.items()}
+                lab.alternate(case, cells, dict(variants), partial(_record, lab, case))
     except (AssertionError, subprocess.TimeoutExpired) as error:
         raise Unavailable(f"the engine failed: {error}") from None
 

@@ -1,6 +1,6 @@
-"""New connections between two hosts over a link with delay (link.c), beside native TCP over the same link.
+"""Measures new connections between two hosts over a link with latency (link.c), under AppSwitch and natively.
 
-Over a veth pair the answer to a SYN arrives within the call that sends it, so a switch never has to wait for one.
+Over a plain veth pair the SYN-ACK arrives within the call that sends the SYN, so a switch never has to wait for it.
 """
 
 from __future__ import annotations
@@ -32,44 +32,44 @@ CELLS = {f"{kind}, {count} instance{'s' * (count > 1)}": (kind, count) for kind 
 DEVICE = "delay0"
 ONE_WAY_US = 250
 CONNECTIONS = 4
-"""Of wrk: few, because the link's process also runs the receiving side of TCP, and must not saturate."""
+"""wrk uses few connections, because the link's process also runs TCP's receive path and must not saturate."""
 TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True)
 class Sample:
-    """One run of a client."""
+    """The result of one client run."""
 
     rate: float
-    """Connections a second."""
+    """Connections per second."""
     worker_us: float
-    """Processor time of the workers of both hosts for each connection."""
+    """The CPU time of both hosts' workers, per connection."""
     link_load: float
     """The share of the time in which the link's process ran or waited for a core."""
 
 
 def run(lab: Lab, hosts: Hosts) -> None:
-    """Measure between two hosts that have neither a network nor a switch yet."""
+    """Run the case on two hosts that have neither a network nor a running switch yet."""
     need("nginx", "wrk")
     client, server = hosts
-    link = _connect(lab, hosts)
+    link = _start_link(lab, hosts)
     client.up("--node-interface", DEVICE)
     server.up("--node-interface", DEVICE, "--join", client.token())
     hosts.await_members()
 
-    def keep(cell: str, variant: str, samples: list[Sample]) -> None:
-        lab.results.put(CASE, cell, variant, [one.rate for one in samples])
-        lab.results.put(WORKER_TIME, cell, variant, [one.worker_us for one in samples])
-        lab.results.put(LINK_LOAD, cell, variant, [one.link_load for one in samples])
+    def record(cell: str, variant: str, samples: list[Sample]) -> None:
+        lab.results.put(CASE, cell, variant, [sample.rate for sample in samples])
+        lab.results.put(WORKER_TIME, cell, variant, [sample.worker_us for sample in samples])
+        lab.results.put(LINK_LOAD, cell, variant, [sample.link_load for sample in samples])
 
     with ExitStack() as stack:
         _serve(lab, stack, client, server)
         variants = {name: partial(_measure, lab, hosts, link.pid, name) for name in (NATIVE, APPSWITCH)}
-        lab.alternate(CASE, list(CELLS), variants, keep)
+        lab.alternate(CASE, list(CELLS), variants, record)
 
 
-def _connect(lab: Lab, hosts: Hosts) -> subprocess.Popen[bytes]:
-    """Start the link, which ends with the run, and give both hosts an address on it."""
+def _start_link(lab: Lab, hosts: Hosts) -> subprocess.Popen[bytes]:
+    """Start the link's process, which ends with the run, and give both hosts an address on the link."""
     log = lab.folder / "link.log"
     paths = [host.namespace.path for host in hosts]
     link = lab.procs.spawn([*lab.link, DEVICE, str(ONE_WAY_US), *paths], out=log, err=log)
@@ -83,16 +83,16 @@ def _connect(lab: Lab, hosts: Hosts) -> subprocess.Popen[bytes]:
     return link
 
 
-def _service(kind: str, count: int) -> str:
+def _service_name(kind: str, count: int) -> str:
     return f"{kind}-{count}"
 
 
-def _native(host: Host, argv: Sequence[str]) -> Program:
+def _start_native(host: Host, argv: Sequence[str]) -> Program:
     return host.start(argv, NATIVE, host.mode.switch_owner)
 
 
 def _serve(lab: Lab, stack: ExitStack, client: Host, server: Host) -> None:
-    """One native server of each kind, and a service for each cell."""
+    """Start one native server of each kind, and an AppSwitch service for each cell."""
 
     def command(kind: str, label: str) -> list[str]:
         if kind == BLOCKING:
@@ -100,10 +100,10 @@ def _serve(lab: Lab, stack: ExitStack, client: Host, server: Host) -> None:
         return web.nginx(lab, f"delay-{label}", str(PORTS[kind]))
 
     for kind, port in PORTS.items():
-        stack.callback(_native(server, command(kind, NATIVE)).stop)
+        stack.callback(_start_native(server, command(kind, NATIVE)).stop)
         until(partial(server.namespace.do, "ss", "-Hltn", f"sport = :{port}"), "a native server")
         for count in INSTANCES:
-            name = _service(kind, count)
+            name = _service_name(kind, count)
             for number in range(count):
                 stack.callback(server.run(command(kind, f"{name}-{number}"), name=name).stop)
             for host in (server, client):
@@ -113,18 +113,18 @@ def _serve(lab: Lab, stack: ExitStack, client: Host, server: Host) -> None:
 def _measure(lab: Lab, hosts: Hosts, link: int, variant: str, cell: str) -> Sample:
     client, server = hosts
     kind, count = CELLS[cell]
-    target = server.address if variant == NATIVE else _service(kind, count)
-    start: Callable[[list[str]], Program] = partial(_native, client) if variant == NATIVE else client.run
+    target = server.address if variant == NATIVE else _service_name(kind, count)
+    start: Callable[[list[str]], Program] = partial(_start_native, client) if variant == NATIVE else client.run
     counts = transactions.counts(lab)
     blocking = [*lab.transact, "client", target, str(PORTS[kind]), *counts]
     non_blocking = web.wrk(lab, target, keep_alive=False, connections=CONNECTIONS)
 
     drops, workers = _drops(hosts), _worker_seconds(hosts)
-    began, link_before = time.monotonic(), sum(cpu.process_times(link))
+    started_at, link_before = time.monotonic(), sum(cpu.process_times(link))
     program = start(blocking if kind == BLOCKING else non_blocking)
     if program.wait(TIMEOUT_S):
         raise Unavailable(f"the client failed: {brief(program.errors())}")
-    link_load = (sum(cpu.process_times(link)) - link_before) / (time.monotonic() - began)
+    link_load = (sum(cpu.process_times(link)) - link_before) / (time.monotonic() - started_at)
     spent = sum(seconds - workers.get(pid, 0.0) for pid, seconds in _worker_seconds(hosts).items())
     if lost := _drops(hosts) - drops:
         raise Unavailable(f"the link lost {lost} packets")
@@ -137,11 +137,15 @@ def _measure(lab: Lab, hosts: Hosts, link: int, variant: str, cell: str) -> Samp
 
 
 def _worker_seconds(hosts: Hosts) -> dict[int, float]:
-    """Processor time so far by pid: a switch may start more workers during a run."""
+    """Return each worker's CPU time so far. It is keyed by pid, because more workers may start during a run."""
     processes = [process for host in hosts for process in host.ask("status")["processes"]]
-    return {one["pid"]: cpu.process_times(one["pid"]).running for one in processes if one["role"].startswith("worker")}
+    return {
+        entry["pid"]: cpu.process_times(entry["pid"]).running
+        for entry in processes
+        if entry["role"].startswith("worker")
+    }
 
 
 def _drops(hosts: Hosts) -> int:
     devices = [json.loads(host.namespace.ip(f"-json -statistics link show {DEVICE}"))[0] for host in hosts]
-    return sum(device["stats64"][way]["dropped"] for device in devices for way in ("rx", "tx"))
+    return sum(device["stats64"][direction]["dropped"] for device in devices for direction in ("rx", "tx"))

@@ -1,8 +1,8 @@
-"""When five hosts notice that one dies, hangs, is slow or cut off.
+"""Measures how soon a cluster of five hosts notices that one of them has died, hangs, is slow or is cut off.
 
-`python -m bench.detection [--timings KIND] [--runs N] [CASE]…` prints what docs/detection.md tells: of each figure the
-median of all runs, and the smallest and the largest (inf: not within two minutes). Each run has a cluster of its own.
-Hosts are network namespaces on a bridge, those of the tests; needs root.
+`python -m bench.detection [--timings KIND] [--runs N] [CASE]…` prints the figures of docs/detection.md: the median,
+minimum and maximum of all runs (inf: not within two minutes). Each run gets a new cluster. The hosts are network
+namespaces on a bridge (tests/support/hosts.py), so this needs root.
 """
 
 from __future__ import annotations
@@ -28,53 +28,53 @@ sys.path.insert(0, str(HERE.parent / "tests"))
 from support.delay import delaying
 from support.hosts import Host, Hosts
 
-_COUNT, _LONG, _WATCH = 5, 120.0, 0.01
+_HOSTS, _TIMEOUT, _POLL_INTERVAL = 5, 120.0, 0.01
 
 Figures = dict[str, float]
 
 
-class Scene:
-    """The hosts; `last` is the one that something happens to."""
+class Scenario:
+    """A running cluster. The fault is injected into the host `last`."""
 
     def __init__(self, timings: str) -> None:
-        self.hosts = Hosts(_COUNT, lambda person: Path(command()))
+        self.hosts = Hosts(_HOSTS, lambda person: Path(command()))
         self.hosts.up("--timings", timings)
         *self.others, self.last = self.hosts
         self._tables = {host: Table(str(host.run_dir / "table"), readonly=True) for host in self.hosts}
 
-    def sees(self, host: Host, other: Host) -> str:
+    def state_seen_by(self, host: Host, other: Host) -> str:
         return next(
             (row["state"] for row in self._tables[host].members().values() if row["address"] == other.address), "-"
         )
 
-    def seconds(
-        self, what: str, state: str, since: float, by: list[Host] | None = None, of: Host | None = None
+    def time_until(
+        self, label: str, state: str, since: float, observers: list[Host] | None = None, subject: Host | None = None
     ) -> Figures:
-        """From `since` until the first, and until the last, of these (the others) sees the host in a state."""
-        waiting = dict.fromkeys(by or self.others)
+        """Return the seconds until the first and the last host of `observers` see `subject` in `state`."""
+        waiting = dict.fromkeys(observers or self.others)
         first = last = math.inf
-        while waiting and (now := time.monotonic() - since) <= _LONG:
-            for host in [host for host in waiting if self.sees(host, of or self.last) == state]:
+        while waiting and (now := time.monotonic() - since) <= _TIMEOUT:
+            for host in [host for host in waiting if self.state_seen_by(host, subject or self.last) == state]:
                 first = min(first, now)
                 del waiting[host]
                 last = math.inf if waiting else now
-            time.sleep(_WATCH)
-        return {f"{what}, first (s)": first, f"{what}, last (s)": last}
+            time.sleep(_POLL_INTERVAL)
+        return {f"{label}, first (s)": first, f"{label}, last (s)": last}
 
-    def deaths(self, seconds: float) -> Figures:
-        """How many times anybody takes another for dead, and for suspect, in so long."""
-        found = {"failed": 0, "suspect": 0}
+    def count_alarms(self, seconds: float) -> Figures:
+        """Count how often any host marks another as failed or as suspect during `seconds`."""
+        counts = {"failed": 0, "suspect": 0}
         before: dict[tuple[Host, Host], str] = {}
         end = time.monotonic() + seconds
         while time.monotonic() < end:
             for host in self.hosts:
                 for other in self.hosts:
-                    state = self.sees(host, other)
-                    if state != before.get((host, other)) and state in found:
-                        found[state] += 1
+                    state = self.state_seen_by(host, other)
+                    if state != before.get((host, other)) and state in counts:
+                        counts[state] += 1
                     before[host, other] = state
-            time.sleep(5 * _WATCH)
-        return {f"times {state} in {seconds:g} s": float(count) for state, count in found.items()}
+            time.sleep(5 * _POLL_INTERVAL)
+        return {f"times {state} in {seconds:g} s": float(count) for state, count in counts.items()}
 
     def close(self) -> None:
         for table in self._tables.values():
@@ -82,15 +82,15 @@ class Scene:
         self.hosts.close()
 
 
-def kill(scene: Scene) -> Figures:
-    scene.last.kill()
-    return scene.seconds("failed", "failed", time.monotonic())
+def kill(scenario: Scenario) -> Figures:
+    scenario.last.kill()
+    return scenario.time_until("failed", "failed", time.monotonic())
 
 
-def down(scene: Scene) -> Figures:
+def down(scenario: Scenario) -> Figures:
     start = time.monotonic()
-    scene.last.control("down")
-    return scene.seconds("left", "left", start)
+    scenario.last.control("down")
+    return scenario.time_until("left", "left", start)
 
 
 @contextlib.contextmanager
@@ -104,87 +104,89 @@ def _stopped(pids: list[int]) -> Iterator[None]:
             os.kill(pid, signal.SIGCONT)
 
 
-def hang(scene: Scene) -> Figures:
-    with _stopped(scene.last.processes()):
-        noticed = scene.seconds("failed", "failed", time.monotonic())
-    return noticed | scene.seconds("going on: alive again", "alive", time.monotonic())
+def hang(scenario: Scenario) -> Figures:
+    with _stopped(scenario.last.processes()):
+        noticed = scenario.time_until("failed", "failed", time.monotonic())
+    return noticed | scenario.time_until("going on: alive again", "alive", time.monotonic())
 
 
-def short_hang(scene: Scene) -> Figures:
-    """Shorter than what takes it to be declared dead."""
-    with _stopped(scene.last.processes()):
+def short_hang(scenario: Scenario) -> Figures:
+    """Stop the host for less time than it takes to be marked as failed."""
+    with _stopped(scenario.last.processes()):
         time.sleep(2.0)
-    return scene.deaths(15)
+    return scenario.count_alarms(15)
 
 
-def slow(scene: Scene) -> Figures:
-    with delaying(scene.last.namespace, 0.05, 0.15):
-        return scene.deaths(60)
+def slow(scenario: Scenario) -> Figures:
+    with delaying(scenario.last.namespace, 0.05, 0.15):
+        return scenario.count_alarms(60)
 
 
-def slower(scene: Scene) -> Figures:
-    with delaying(scene.last.namespace, 0.4, 0.8):
-        return scene.deaths(60)
+def slower(scenario: Scenario) -> Figures:
+    with delaying(scenario.last.namespace, 0.4, 0.8):
+        return scenario.count_alarms(60)
 
 
-def loss(scene: Scene) -> Figures:
-    for host in scene.hosts:
+def loss(scenario: Scenario) -> Figures:
+    for host in scenario.hosts:
         host.namespace.drop("numgen random mod 100 < 30")
-    return scene.deaths(60)
+    return scenario.count_alarms(60)
 
 
-def one_pair(scene: Scene) -> Figures:
-    scene.last.namespace.drop(f"ip saddr {scene.others[0].address}")
-    return scene.deaths(60)
+def one_pair(scenario: Scenario) -> Figures:
+    scenario.last.namespace.drop(f"ip saddr {scenario.others[0].address}")
+    return scenario.count_alarms(60)
 
 
-def deaf(scene: Scene) -> Figures:
-    scene.last.namespace.drop("meta l4proto { tcp, udp }")
+def deaf(scenario: Scenario) -> Figures:
+    """Drop all TCP and UDP packets that the host receives."""
+    scenario.last.namespace.drop("meta l4proto { tcp, udp }")
     start = time.monotonic()
-    return scene.seconds("failed", "failed", start) | _all_dead(scene, start)
+    return scenario.time_until("failed", "failed", start) | _all_dead(scenario, start)
 
 
-def mute(scene: Scene) -> Figures:
-    for host in scene.others:
-        host.namespace.drop(f"ip saddr {scene.last.address}")
+def mute(scenario: Scenario) -> Figures:
+    """Drop all packets that the host sends."""
+    for host in scenario.others:
+        host.namespace.drop(f"ip saddr {scenario.last.address}")
     start = time.monotonic()
-    return scene.seconds("failed", "failed", start) | _all_dead(scene, start)
+    return scenario.time_until("failed", "failed", start) | _all_dead(scenario, start)
 
 
-def _all_dead(scene: Scene, start: float) -> Figures:
-    """Until the host itself takes all the others for dead."""
-    found = [scene.seconds("", "failed", start, [scene.last], other) for other in scene.others]
-    return {"it takes the last other for dead (s)": max(*(max(one.values()) for one in found))}
+def _all_dead(scenario: Scenario, start: float) -> Figures:
+    """Return the seconds until the faulty host itself has marked all the others as failed."""
+    times = [scenario.time_until("", "failed", start, [scenario.last], other) for other in scenario.others]
+    return {"it takes the last other for dead (s)": max(*(max(figures.values()) for figures in times))}
 
 
-def split(scene: Scene) -> Figures:
-    near, far = scene.others[:2], [*scene.others[2:], scene.last]
-    scene.hosts.split(near, far)
+def split(scenario: Scenario) -> Figures:
+    near, far = scenario.others[:2], [*scenario.others[2:], scenario.last]
+    scenario.hosts.split(near, far)
     start = time.monotonic()
-    found = [scene.seconds("", "failed", start, near, other) for other in far]
-    scene.hosts.heal()
+    failed = [scenario.time_until("", "failed", start, near, other) for other in far]
+    scenario.hosts.heal()
     start = time.monotonic()
-    healed = [scene.seconds("", "alive", start, near, other) for other in far]
+    healed = [scenario.time_until("", "alive", start, near, other) for other in far]
     return {
-        "two have lost all three (s)": max(*(max(one.values()) for one in found)),
-        "healed: all alive (s)": max(*(max(one.values()) for one in healed)),
+        "two have lost all three (s)": max(*(max(figures.values()) for figures in failed)),
+        "healed: all alive (s)": max(*(max(figures.values()) for figures in healed)),
     }
 
 
-CASES: dict[str, Callable[[Scene], Figures]] = {
+CASES: dict[str, Callable[[Scenario], Figures]] = {
     case.__name__: case for case in (kill, down, hang, short_hang, slow, slower, loss, one_pair, deaf, mute, split)
 }
 
 
 def measure(name: str, timings: str) -> Figures:
-    """One run of a case."""
-    scene = Scene(timings)
+    """Run a case once, on a new cluster."""
+    scenario = Scenario(timings)
     try:
-        return CASES[name](scene)
+        return CASES[name](scenario)
     finally:
-        for host in scene.hosts:
+        for host in scenario.hosts:
             host.namespace.pass_all()
-        scene.close()
+        scenario.close()
 
 
 def main() -> None:
@@ -196,9 +198,9 @@ def main() -> None:
     for name in arguments.cases or CASES:
         runs = [measure(name, arguments.timings) for _ in range(arguments.runs)]
         for figure in runs[0]:
-            all_of_it = [run[figure] for run in runs]
-            middle, least, most = statistics.median(all_of_it), min(all_of_it), max(all_of_it)
-            print(f"{arguments.timings}, {name}, {figure}: {middle:.1f} ({least:.1f} to {most:.1f})", flush=True)
+            values = [run[figure] for run in runs]
+            median, minimum, maximum = statistics.median(values), min(values), max(values)
+            print(f"{arguments.timings}, {name}, {figure}: {median:.1f} ({minimum:.1f} to {maximum:.1f})", flush=True)
 
 
 if __name__ == "__main__":

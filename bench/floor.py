@@ -1,12 +1,12 @@
-"""The least that a trap handler in Python can cost here: it receives, makes the pair, hands both ends over, answers.
+"""Minimal seccomp handlers in Python, which give breakdown.py a lower bound for the cost of a trapped connection.
 
 `floor.py bare|careful SERVER… -- CLIENT…` runs both commands under a filter that traps connect() and accept(), and
-prints what the client prints. The bare handler looks at nothing: no address, no rule, no option, no name. The careful
-one does, for this one case and in one flat function, what a handler cannot leave out: it notes whose call it has in
-hand, reads the address and asks whether the call still waits, takes the caller's socket, asks for its name, kind,
-address and options, looks up one decision, gives both ends TCP's room and takes SCM_RIGHTS from them, sees whether
-somebody else has the old socket, writes the caller's address to the server, keeps a record of each end. What AppSwitch
-takes more is what it does for all other cases.
+prints the client's output. The bare handler only creates a socket pair, installs both ends and responds. The careful
+one adds, in one flat function, what no real handler can omit. It records the current call, reads the address, checks
+that the call is still pending, copies the caller's socket, queries its cookie, protocol, address and options, looks up
+one decision, gives both ends TCP-sized buffers, disables SCM_RIGHTS on them, checks whether the old socket is shared,
+writes the client's address to the server, and records each end. Whatever AppSwitch costs beyond that is the price of
+handling all other cases.
 """
 
 from __future__ import annotations
@@ -29,14 +29,19 @@ from appswitch.linux.bpf import classic
 from appswitch.linux.epoll import LastReference
 from appswitch.linux.view import view
 
-_RECEIVE, _ANSWER, _ADD = 0xC0502100, 0xC0182101, 0x40182103
-_SET, _SEND = 1, 2  # flags of _ADD
-_NOTIFICATION, _RESPONSE, _ADDITION = struct.Struct("QIIiIQ6Q"), struct.Struct("QqiI"), struct.Struct("QIIII")
+_NOTIF_RECV, _NOTIF_SEND, _NOTIF_ADDFD = 0xC0502100, 0xC0182101, 0x40182103
+_FLAG_SETFD, _FLAG_SEND = 1, 2  # SECCOMP_ADDFD_FLAG_*; see seccomp_unotify(2)
+_NOTIFICATION, _RESPONSE, _ADDFD_REQUEST = struct.Struct("QIIiIQ6Q"), struct.Struct("QqiI"), struct.Struct("QIIII")
 _BLANK = bytes(_NOTIFICATION.size)
 _CONNECT = NUMBERS["connect"]
 _RECORD, _ADDRESS, _WORD = struct.Struct("=QIBBHHH16s16s12x"), struct.Struct("=H2s4s"), struct.Struct("Q")
-_COOKIE, _PROTOCOL, _ROOM, _PASS_RIGHTS = 57, 38, 32, 83  # of SOL_SOCKET
-_CARRIED = ((socket.SO_KEEPALIVE, 4), (socket.SO_LINGER, 8), (socket.SO_RCVTIMEO, 16), (socket.SO_SNDTIMEO, 16))
+_SO_COOKIE, _SO_PROTOCOL, _SO_SNDBUFFORCE, _SO_PASSRIGHTS = 57, 38, 32, 83  # SOL_SOCKET options
+_INHERITED_OPTIONS = (
+    (socket.SO_KEEPALIVE, 4),
+    (socket.SO_LINGER, 8),
+    (socket.SO_RCVTIMEO, 16),
+    (socket.SO_SNDTIMEO, 16),
+)
 
 
 def _filter() -> bytes:
@@ -51,7 +56,7 @@ def _filter() -> bytes:
 
 
 def _start(argv: list[str]) -> tuple[int, int]:
-    """(process, its listener)."""
+    """Start a command under the filter. Return its pid and its seccomp listener."""
     ours, theirs = socket.socketpair()
     pid = os.fork()
     if pid == 0:
@@ -66,7 +71,7 @@ def _start(argv: list[str]) -> tuple[int, int]:
 
 
 def _calls(server: int, client: int) -> Iterator[tuple[int, tuple[int, ...]]]:
-    """(listener, notification) for each call, until the client has ended."""
+    """Yield (listener, notification) for each trapped call, until the client has exited."""
     poll = select.epoll()
     for listener in (server, client):
         poll.register(listener, select.EPOLLIN)
@@ -76,7 +81,7 @@ def _calls(server: int, client: int) -> Iterator[tuple[int, tuple[int, ...]]]:
                 return
             buffer = bytearray(_BLANK)
             try:
-                fcntl.ioctl(listener, _RECEIVE, buffer)
+                fcntl.ioctl(listener, _NOTIF_RECV, buffer)
             except OSError as error:
                 if error.errno == errno.ENOENT:
                     continue
@@ -84,104 +89,104 @@ def _calls(server: int, client: int) -> Iterator[tuple[int, tuple[int, ...]]]:
             yield listener, _NOTIFICATION.unpack(buffer)
 
 
-def _serve(server: int, client: int) -> None:
+def _serve_bare(server: int, client: int) -> None:
     ioctl, pair = fcntl.ioctl, _socket.socketpair
-    parked = 0
-    waiting: list[_socket.socket] = []
-    for listener, (call, _, _, nr, _, _, number, *_) in _calls(server, client):
+    pending_accept = 0
+    backlog: list[_socket.socket] = []
+    for listener, (call, _, _, nr, _, _, fd, *_) in _calls(server, client):
         if nr != _CONNECT:
-            if waiting:
-                end = waiting.pop()
-                ioctl(server, _ADD, _ADDITION.pack(call, _SEND, end.fileno(), 0, 0))
+            if backlog:
+                end = backlog.pop()
+                ioctl(server, _NOTIF_ADDFD, _ADDFD_REQUEST.pack(call, _FLAG_SEND, end.fileno(), 0, 0))
                 end.close()
             else:
-                parked = call
+                pending_accept = call
             continue
-        ours, theirs = pair(socket.AF_UNIX, socket.SOCK_STREAM)
-        ioctl(listener, _ADD, _ADDITION.pack(call, _SET, ours.fileno(), number, 0))
-        ours.close()
-        if parked:
-            ioctl(server, _ADD, _ADDITION.pack(parked, _SEND, theirs.fileno(), 0, 0))
-            parked = 0
-            theirs.close()
+        client_end, server_end = pair(socket.AF_UNIX, socket.SOCK_STREAM)
+        ioctl(listener, _NOTIF_ADDFD, _ADDFD_REQUEST.pack(call, _FLAG_SETFD, client_end.fileno(), fd, 0))
+        client_end.close()
+        if pending_accept:
+            ioctl(server, _NOTIF_ADDFD, _ADDFD_REQUEST.pack(pending_accept, _FLAG_SEND, server_end.fileno(), 0, 0))
+            pending_accept = 0
+            server_end.close()
         else:
-            waiting.append(theirs)
-        ioctl(listener, _ANSWER, _RESPONSE.pack(call, 0, 0, 0))
+            backlog.append(server_end)
+        ioctl(listener, _NOTIF_SEND, _RESPONSE.pack(call, 0, 0, 0))
 
 
-def _serve_with_care(server: int, client: int) -> None:
+def _serve_careful(server: int, client: int) -> None:
     ioctl, pair, read, copy_of, word = fcntl.ioctl, _socket.socketpair, procmem.read, pidfd.copy_descriptor, _WORD
-    record, addition, response = _RECORD.pack_into, _ADDITION.pack, _RESPONSE.pack
+    record, addfd_request, response = _RECORD.pack_into, _ADDFD_REQUEST.pack, _RESPONSE.pack
     level, last = socket.SOL_SOCKET, LastReference()
-    shared = mmap.mmap(-1, 1 << 16)  # whose calls are in hand and parked, and the two ends
+    shared = mmap.mmap(-1, 1 << 16)  # the current call, the waiting accept(), and the records of both ends
     threads: dict[int, tuple[int, int]] = {}
     decisions: dict[tuple[bytes, bytes], bool] = {}
-    parked: tuple[int, int, int, int] | None = None
-    waiting: list[_socket.socket] = []
-    turn = 0
-    for listener, (call, tid, _, nr, _, _, number, a1, a2, *_) in _calls(server, client):
+    pending_accept: tuple[int, int, int, int] | None = None
+    backlog: list[_socket.socket] = []
+    client_port = 0
+    for listener, (call, tid, _, nr, _, _, fd, a1, a2, *_) in _calls(server, client):
         word.pack_into(shared, 0, tid)
         if tid not in threads:
-            threads[tid] = pidfd.open_thread(tid), os.open(f"/proc/{tid}/fdinfo/{number}", os.O_RDONLY)
+            threads[tid] = pidfd.open_thread(tid), os.open(f"/proc/{tid}/fdinfo/{fd}", os.O_RDONLY)
         handle, info = threads[tid]
-        copy = copy_of(handle, number)
+        copy = copy_of(handle, fd)
         get = view(copy).getsockopt
-        get(level, _COOKIE, 8)
+        get(level, _SO_COOKIE, 8)
         if nr != _CONNECT:
-            if waiting:
-                end = waiting.pop()
-                ioctl(server, _ADD, addition(call, _SEND, end.fileno(), 0, 0))
+            if backlog:
+                end = backlog.pop()
+                ioctl(server, _NOTIF_ADDFD, addfd_request(call, _FLAG_SEND, end.fileno(), 0, 0))
                 end.close()
             else:
                 fcntl.fcntl(copy, fcntl.F_GETFL)
                 get(level, socket.SO_RCVTIMEO, 16)
                 word.pack_into(shared, 8, tid)
-                parked = call, tid, a1, a2
+                pending_accept = call, tid, a1, a2
             os.close(copy)
             continue
         address = read(tid, a1, a2)
         seccomp.valid(listener, call)
-        get(level, _PROTOCOL)
+        get(level, _SO_PROTOCOL)
         view(copy).getsockname()
-        [get(level, name, size) for name, size in _CARRIED]
+        [get(level, name, size) for name, size in _INHERITED_OPTIONS]
         os.pread(info, 256, 0)
         _, port, host = _ADDRESS.unpack_from(address)
         if not decisions.get((host, port)):
             decisions[host, port] = True
-        ours, theirs = pair(socket.AF_UNIX, socket.SOCK_STREAM)
-        for sock in (ours, theirs):
-            sock.setsockopt(level, _ROOM, 4 << 20)
-            sock.setsockopt(level, _PASS_RIGHTS, 0)
-        turn = (turn + 1) % 28_000
-        name = int.from_bytes(ours.getsockopt(level, _COOKIE, 8), "little")
-        record(shared, 4096, name, 1, 1, 2, 0, turn, a2, host, host)
-        ioctl(listener, _ADD, addition(call, _SET, ours.fileno(), number, 0))
+        client_end, server_end = pair(socket.AF_UNIX, socket.SOCK_STREAM)
+        for sock in (client_end, server_end):
+            sock.setsockopt(level, _SO_SNDBUFFORCE, 4 << 20)
+            sock.setsockopt(level, _SO_PASSRIGHTS, 0)
+        client_port = (client_port + 1) % 28_000
+        cookie = int.from_bytes(client_end.getsockopt(level, _SO_COOKIE, 8), "little")
+        record(shared, 4096, cookie, 1, 1, 2, 0, client_port, a2, host, host)
+        ioctl(listener, _NOTIF_ADDFD, addfd_request(call, _FLAG_SETFD, client_end.fileno(), fd, 0))
         last.close_and_check(copy)
-        if parked is not None:
-            waiter, thread, place, size = parked
-            if place:
-                procmem.write(thread, server, waiter, place, address, size, read(thread, size, 4))
-            name = int.from_bytes(theirs.getsockopt(level, _COOKIE, 8), "little")
-            record(shared, 8192, name, 2, 1, 2, 1, a2, turn, host, host)
-            ioctl(server, _ADD, addition(waiter, _SEND, theirs.fileno(), 0, 0))
+        if pending_accept is not None:
+            waiter, thread, address_pointer, size = pending_accept
+            if address_pointer:
+                procmem.write(thread, server, waiter, address_pointer, address, size, read(thread, size, 4))
+            cookie = int.from_bytes(server_end.getsockopt(level, _SO_COOKIE, 8), "little")
+            record(shared, 8192, cookie, 2, 1, 2, 1, a2, client_port, host, host)
+            ioctl(server, _NOTIF_ADDFD, addfd_request(waiter, _FLAG_SEND, server_end.fileno(), 0, 0))
             word.pack_into(shared, 8, 0)
-            parked = None
-            theirs.close()
+            pending_accept = None
+            server_end.close()
         else:
-            waiting.append(theirs)
-        ours.close()
-        ioctl(listener, _ANSWER, response(call, 0, 0, 0))
+            backlog.append(server_end)
+        client_end.close()
+        ioctl(listener, _NOTIF_SEND, response(call, 0, 0, 0))
         word.pack_into(shared, 0, 0)
 
 
 def main(argv: list[str]) -> int:
-    """Run both; the client's exit code."""
+    """Run the server and the client. Return the client's exit code."""
     kind, *argv = argv
-    at = argv.index("--")
-    server_pid, server = _start(argv[:at])
+    separator = argv.index("--")
+    server_pid, server = _start(argv[:separator])
     try:
-        client_pid, client = _start(argv[at + 1 :])
-        (_serve_with_care if kind == "careful" else _serve)(server, client)
+        client_pid, client = _start(argv[separator + 1 :])
+        (_serve_careful if kind == "careful" else _serve_bare)(server, client)
         return os.waitstatus_to_exitcode(os.waitpid(client_pid, 0)[1])
     finally:
         os.kill(server_pid, signal.SIGKILL)

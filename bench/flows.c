@@ -1,4 +1,4 @@
-/* Prints the nanoseconds of processor time that the core takes to record a flow which it knows. */
+/* Prints the CPU nanoseconds that the compiled core takes to record a cached flow. flows.py builds and runs it. */
 #include "../native/flows.c"
 
 enum { RECORDS = 16384, TIMES = 5000000 };
@@ -9,13 +9,13 @@ int main(void)
     recorder.ring = ring;
     recorder.records = RECORDS;
     recorder.generation = &generation;
-    cache[0].total = total; /* the entry of an attempt that is all zero */
+    cache[0].total = total; /* the cache entry that a zeroed attempt maps to */
     struct attempt attempt = {0};
     void (*volatile record)(const struct attempt *, int) = flow_record;
-    clock_t began = clock();
+    clock_t start = clock();
     for (int n = 0; n < TIMES; n++) {
-        attempt.began = since_boot();
+        attempt.started_at = since_boot();
         record(&attempt, 0);
     }
-    printf("%f\n", (double)(clock() - began) / CLOCKS_PER_SEC * 1e9 / (double)ring[COUNT]);
+    printf("%f\n", (double)(clock() - start) / CLOCKS_PER_SEC * 1e9 / (double)ring[COUNT]);
 }

@@ -1,6 +1,6 @@
-"""What a user would pick instead of AppSwitch, set up between a client and a server.
+"""Sets up the alternatives to AppSwitch (HAProxy, pasta, slirp4netns) between a client and a server, for peers.py.
 
-A namespace of the run's own stands for the host, so no port is opened on the machine and no route leads out.
+A private namespace plays the host, so no port is opened on the machine and no route leads outside.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ defaults
 
 @dataclass(frozen=True)
 class Route:
-    """Where server and client run. The client reaches a server's port at `address`, `port_offset` above it."""
+    """The server's and the client's namespaces. The client connects to `address`, at the port plus `port_offset`."""
 
     server: Namespace
     client: Namespace
@@ -44,16 +44,16 @@ class Route:
     port_offset: int = 0
 
 
-def direct(lab: Lab, own: ExitStack, ports: Sequence[int]) -> Route:
-    """Nothing in between: one loopback."""
-    host = _namespace(lab, own)
+def direct(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
+    """Put the client and the server on one loopback, with no forwarder."""
+    host = _namespace(lab, stack)
     return Route(host, host)
 
 
-def haproxy(lab: Lab, own: ExitStack, ports: Sequence[int]) -> Route:
-    """The client's sidecar and the server's, in TCP mode, on one loopback."""
+def haproxy(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
+    """Put two HAProxy sidecars in TCP mode, the client's and the server's, between them on one loopback."""
     need("haproxy")
-    host = _namespace(lab, own)
+    host = _namespace(lab, stack)
     for hop in range(2):
         targets = [port + hop * SIDECAR_OFFSET for port in ports]
         sections = [
@@ -62,45 +62,45 @@ def haproxy(lab: Lab, own: ExitStack, ports: Sequence[int]) -> Route:
         ]
         config = lab.folder / f"haproxy{hop}.cfg"
         config.write_text(HAPROXY_DEFAULTS + "".join(sections))
-        sidecar = _start(lab, own, host, ["haproxy", "-db", "-f", str(config)], config.with_suffix(".log"))
+        sidecar = _start(lab, stack, host, ["haproxy", "-db", "-f", str(config)], config.with_suffix(".log"))
         for port in targets:
             wait_listening(sidecar.pid, port + SIDECAR_OFFSET)
     return Route(host, host, port_offset=2 * SIDECAR_OFFSET)
 
 
-def pasta(lab: Lab, own: ExitStack, ports: Sequence[int]) -> Route:
-    """The server publishes its ports, and the client has them on its loopback: both splice, pasta's fastest path."""
+def pasta(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
+    """Publish the server's ports and map them to the client's loopback. Both hops splice, pasta's fastest path."""
     need("pasta")
-    host = _namespace(lab, own)
-    # pasta copies a device with a default route. Both ends of this one are in the same namespace.
+    host = _namespace(lab, stack)
+    # pasta needs a device with a default route as its template. Both ends of this veth are in the same namespace.
     host.ip("link add eth0 type veth peer name eth1")
     host.ip("link set eth1 up")
     host.ip("link set eth0 up")
     host.ip("address add 198.51.100.2/24 dev eth0")
     host.ip("route add default via 198.51.100.1")
-    route = Route(_namespace(lab, own, host), _namespace(lab, own, host))
+    route = Route(_namespace(lab, stack, host), _namespace(lab, stack, host))
     forwarded = ",".join(map(str, ports))
-    # Started by root it would become nobody, who cannot enter root's namespaces.
+    # Without --runas, pasta drops from root to the user `nobody`, who cannot enter root's namespaces.
     common = ["pasta", "--foreground", "--stderr", "--runas", "0", "--config-net", "-4", "-u", "none", "-U", "none"]
     for guest, options, listens_in in (
         (route.server, ["-t", forwarded, "-T", "none"], host),
         (route.client, ["-t", "none", "-T", forwarded], route.client),
     ):
-        _attach(lab, own, host, guest, [*common, *options, str(guest.pid)])
+        _attach(lab, stack, host, guest, [*common, *options, str(guest.pid)])
         for port in ports:
             wait_listening(listens_in.pid, port)
     return route
 
 
-def slirp4netns(lab: Lab, own: ExitStack, ports: Sequence[int]) -> Route:
-    """The server publishes its ports, and the client calls the host; with the MTU that Podman sets."""
+def slirp4netns(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
+    """Publish the server's ports on the host, to which the client connects. The MTU is the one that Podman sets."""
     need("slirp4netns")
-    host = _namespace(lab, own)
-    route = Route(_namespace(lab, own, host), _namespace(lab, own, host), SLIRP_HOST)
+    host = _namespace(lab, stack)
+    route = Route(_namespace(lab, stack, host), _namespace(lab, stack, host), SLIRP_HOST)
     api = lab.folder / "slirp4netns.sock"
     common = ["slirp4netns", "--configure", "--mtu=65520", "--disable-dns"]
     for guest, options in ((route.server, [f"--api-socket={api}"]), (route.client, [])):
-        _attach(lab, own, host, guest, [*common, *options, str(guest.pid), "tap0"])
+        _attach(lab, stack, host, guest, [*common, *options, str(guest.pid), "tap0"])
     for port in ports:
         _publish(api, port)
         wait_listening(host.pid, port)
@@ -122,23 +122,23 @@ def _publish(api: Path, port: int) -> None:
         raise Unavailable(f"slirp4netns did not publish a port: {brief(reply)}")
 
 
-def _namespace(lab: Lab, own: ExitStack, host: Namespace | None = None) -> Namespace:
-    """A host, or a rootless container on one."""
+def _namespace(lab: Lab, stack: ExitStack, host: Namespace | None = None) -> Namespace:
+    """Create a namespace that plays a host or, if `host` is given, a rootless container on that host."""
     namespace = Namespace(lab.procs, host, rootless=host is not None)
-    own.callback(namespace.close)
+    stack.callback(namespace.close)
     return namespace
 
 
-def _start(lab: Lab, own: ExitStack, host: Namespace, argv: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
+def _start(lab: Lab, stack: ExitStack, host: Namespace, argv: Sequence[str], log: Path) -> subprocess.Popen[bytes]:
     process = lab.procs.spawn([*host.enter, *argv], out=log, err=log)
-    own.callback(lab.procs.stop, process)
+    stack.callback(lab.procs.stop, process)
     return process
 
 
-def _attach(lab: Lab, own: ExitStack, host: Namespace, guest: Namespace, argv: Sequence[str]) -> None:
-    """Start a program that gives `guest` a network, and wait until it has."""
+def _attach(lab: Lab, stack: ExitStack, host: Namespace, guest: Namespace, argv: Sequence[str]) -> None:
+    """Start a program that gives `guest` a network, and wait until `guest` has a default route."""
     log = lab.folder / f"{argv[0]}-{guest.pid}.log"
-    process = _start(lab, own, host, argv, log)
+    process = _start(lab, stack, host, argv, log)
 
     def configured() -> str:
         if process.poll() is not None:

@@ -1,8 +1,8 @@
-"""What a connection costs under each trap generator: `python -m bench.generators`.
+"""Measures a connection's cost under each generator (the mechanism that traps calls): `python -m bench.generators`.
 
-The client uses the row's generator. The server is the same in all rows but the native one: it uses seccomp, and polls.
-Rows take turns, so that a change in the machine's load affects all of them.
-On one core the server may accept before the client's connect() returns: there, compare whole connections.
+The client uses the row's generator. The server polls, and uses seccomp in all rows but the native one. The rows
+alternate, so that a change in the machine's load affects all of them. On one core the server may accept before the
+client's connect() returns, so compare whole connections there.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ ROUNDS, WARM_UP, CONNECTIONS, PORT = 5, 100, 600, 7000
 
 
 class Row(NamedTuple):
-    """`generator` is None for native loopback. `without` is APPSWITCH_WITHOUT for its switch."""
+    """A row of the result. `generator` is None for native loopback. `without` is the switch's APPSWITCH_WITHOUT."""
 
     label: str
     generator: str | None
@@ -39,12 +39,12 @@ ROWS = (
     REFERENCE,
     Row("ptrace", "ptrace"),
 )
-#: The label and the processor of each placement of all processes.
+#: The label of each placement, and the core to which all processes are pinned.
 PLACEMENTS = (("one core", 0), ("unpinned", None))
 
 
 def prepare(row: Row, procs: Procs, stack: ExitStack, transact: str, cpu: int | None) -> Callable[[], Taken]:
-    """Start the row's server. Returns what runs its client once."""
+    """Start the row's server. Return a function that runs its client once."""
     counts = str(WARM_UP), str(CONNECTIONS)
     if row.generator is None:
         port = free_port()
@@ -52,8 +52,8 @@ def prepare(row: Row, procs: Procs, stack: ExitStack, transact: str, cpu: int | 
         stack.callback(procs.stop, server)
         wait_listening(server.pid, port)
         return lambda: parse(procs.run([transact, "client", "127.0.0.1", str(port), *counts], cpu=cpu))
-    place = stack.enter_context(tempfile.TemporaryDirectory())
-    switch = stack.enter_context(Switch(procs, Path(place, "run"), cpu, row.without))
+    folder = stack.enter_context(tempfile.TemporaryDirectory())
+    switch = stack.enter_context(Switch(procs, Path(folder, "run"), cpu, row.without))
     serve = switch.run(transact, "server", "0.0.0.0", str(PORT), "polling", name="db")
     server = procs.spawn(serve, env=switch.env, cpu=cpu)
     stack.callback(procs.stop, server)
@@ -73,8 +73,8 @@ def main() -> None:
     print(", ".join(machine.describe().values()))
     print("| placement | client | connect | ÷ seccomp without the core | one byte each way | whole connection | ÷ |")
     print("|---|---|---|---|---|---|---|")
-    with tempfile.TemporaryDirectory() as place, Procs() as procs:
-        transact = f"{place}/transact"
+    with tempfile.TemporaryDirectory() as folder, Procs() as procs:
+        transact = f"{folder}/transact"
         procs.run(["cc", "-O2", "-o", transact, str(Path(__file__).with_name("transact.c"))])
         for placement, cpu in PLACEMENTS:
             results = measure(procs, transact, cpu)

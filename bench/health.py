@@ -1,6 +1,6 @@
-"""The figures of docs/health.md and docs/balancing.md: `python -m bench.health`.
+"""Measures health checks and load balancing for docs/health.md and docs/balancing.md: `python -m bench.health`.
 
-Two hosts are network namespaces on a bridge, those of the tests; needs root.
+The two hosts are network namespaces on a bridge (tests/support/hosts.py), so this needs root.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from system.health.pools import await_states, site, taught
 from system.service.acting import SOURCES, Actor, start_actor
 
 _SECONDS, _CLIENTS, _RUNS = 10, 10, 5
-#: One request at a time. The first `cold` ones take ten times as long.
-_SERIAL = """
+#: A server that handles one request at a time. The first `cold` requests take ten times as long.
+_SERIAL_SERVER = """
 def serve(listener, pause, cold):
     for number in range(1 << 60):
         with listener.accept()[0] as sock:
@@ -33,7 +33,7 @@ def serve(listener, pause, cold):
 threading.Thread(target=serve, args=(listen(80), {}, {}), daemon=True).start()
 """
 _QUICK = (0.04, 0)
-_FIFTH = {"like the others": _QUICK, "slow": (0.5, 0), "cold": (0.04, 10), "hanging": (1000, 0)}
+_FIFTH_INSTANCE = {"like the others": _QUICK, "slow": (0.5, 0), "cold": (0.04, 10), "hanging": (1000, 0)}
 
 
 def _start(stack: ExitStack, host: Host, name: str | None = None, *options: str) -> Actor:
@@ -41,26 +41,28 @@ def _start(stack: ExitStack, host: Host, name: str | None = None, *options: str)
 
 
 def detection(hosts: Hosts, check: str) -> str:
-    """Seconds from a program's SIGSTOP until another host passes it over."""
-    one, two = hosts
-    name, found = check.partition(":")[0], []
+    """Return the range of seconds from a server's SIGSTOP until another host sees it as unhealthy."""
+    server_host, observer = hosts
+    name, delays = check.partition(":")[0], []
     with ExitStack() as stack:
-        server = site(_start(stack, one, name, "--health", check, "--health-interval=1", "--health-timeout=0.5"), "a")
+        server = site(
+            _start(stack, server_host, name, "--health", check, "--health-interval=1", "--health-timeout=0.5"), "a"
+        )
         for _ in range(_RUNS):
-            await_states(two, name, "up")  # just after a check: the worst moment
-            began = time.monotonic()
+            await_states(observer, name, "up")  # a check has just passed, which is the worst case
+            started_at = time.monotonic()
             server.program.send_signal(signal.SIGSTOP)
-            await_states(two, name, "unhealthy")
-            found.append(time.monotonic() - began)
+            await_states(observer, name, "unhealthy")
+            delays.append(time.monotonic() - started_at)
             server.program.send_signal(signal.SIGCONT)
-    return f"{min(found):.2f} to {max(found):.2f} s"
+    return f"{min(delays):.2f} to {max(delays):.2f} s"
 
 
 def rate(host: Host, method: str, fifth: tuple[float, int]) -> str:
-    """Requests a second of five instances. A client gives a request up after five seconds."""
+    """Return the request rate of five instances; `fifth` is the last one's (pause, cold). Requests time out in 5 s."""
     with ExitStack() as stack:
         for kind in [_QUICK] * 4 + [fifth]:
-            _start(stack, host, "five", "--balance", method)(_SERIAL.format(*kind))
+            _start(stack, host, "five", "--balance", method)(_SERIAL_SERVER.format(*kind))
         client = taught(_start(stack, host))
         client(f"TIMEOUT = 5; load = Load('five', clients={_CLIENTS})")
         first, both = (client(f"time.sleep({_SECONDS}) or load.answers.count('a')") for _ in range(2))
@@ -74,7 +76,7 @@ def main() -> None:
         for check in ("tcp", "http:/", "cmd:curl -fs http://localhost/"):
             print(f"{check}: passed over after {detection(hosts, check)}", flush=True)
         for method in ("round-robin", "least-connections"):
-            for label, fifth in _FIFTH.items():
+            for label, fifth in _FIFTH_INSTANCE.items():
                 print(f"{method}, the fifth is {label}: {rate(hosts[0], method, fifth)}", flush=True)
 
 

@@ -1,6 +1,6 @@
-"""`make bench-kernel`: new connections under the kernel generator, beside native TCP, a bridge and the default one.
+"""`make bench-kernel`: compares the kernel (BPF) generator with native TCP, a bridge and the default generator.
 
-It rewrites one section of docs/kernel-generator.md. The hosts are those of the tests: tests/ must be on the path.
+It rewrites one section of docs/kernel-generator.md. It uses the tests' hosts, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from .report import kernel as report
 
 _KERNEL = ("--generator", "kernel")
 _PORTS = web.PORT, stores.REDIS_PORT
-_CLIENT_SECONDS = 30.0
+_CLIENT_TIMEOUT = 30.0
 _BRIDGE, _GATEWAY, _SERVER, _CLIENT = "docker0", "172.17.0.1", "172.17.0.2", "172.17.0.3"
 _VIRTUAL_IP = "10.99.0.1"
 _NAT = f"""
@@ -43,7 +43,7 @@ table ip nat {{
 
 @dataclass(frozen=True)
 class Network:
-    """What the commands of clients and servers begin with, and the address that clients call."""
+    """The address to which clients connect, and the command prefixes of clients and servers."""
 
     address: str
     client: Sequence[str] = ()
@@ -55,7 +55,7 @@ def _native(bed: Testbed, client: Host, server: Host) -> Network:
 
 
 def _bridged(bed: Testbed, client: Host, server: Host) -> Network:
-    """Two containers on one bridge without a firewall, or on two hosts with masquerading and published ports."""
+    """Set up two containers: on one bridge without a firewall, or on two hosts with NAT and published ports."""
     for host in {client, server}:
         bed.ip(host, f"link add {_BRIDGE} up type bridge")
         bed.ip(host, f"address add {_GATEWAY}/24 dev {_BRIDGE}")
@@ -70,11 +70,15 @@ def _bridged(bed: Testbed, client: Host, server: Host) -> Network:
     return Network(_SERVER if client is server else server.address, *prefixes)
 
 
-def _switched(calling: Sequence[str], serving: Sequence[str], bed: Testbed, client: Host, server: Host) -> Network:
-    """Clients call an address: redis-benchmark would resolve a name for each connection."""
+def _switched(
+    client_args: Sequence[str], server_args: Sequence[str], bed: Testbed, client: Host, server: Host
+) -> Network:
+    """Set up AppSwitch. Clients use a virtual IP, because redis-benchmark would resolve a name for each connection."""
     bed.start_switches()
     return Network(
-        _VIRTUAL_IP, client.command_line([], options=calling), server.command_line([], ip=_VIRTUAL_IP, options=serving)
+        _VIRTUAL_IP,
+        client.command_line([], options=client_args),
+        server.command_line([], ip=_VIRTUAL_IP, options=server_args),
     )
 
 
@@ -88,7 +92,7 @@ _NETWORKS: dict[str, Callable[[Testbed, Host, Host], Network]] = {
 
 
 class Column:
-    """nginx, Redis and their clients on hosts that no other column uses."""
+    """One column of the result: nginx, Redis and their clients, on hosts that no other column uses."""
 
     def __init__(self, lab: Lab, bed: Testbed, case: str, name: str) -> None:
         self._lab, self._bed, self._name = lab, bed, name
@@ -103,12 +107,12 @@ class Column:
             else:
                 bed.client.wait_service(_VIRTUAL_IP, port)
         if name == report.KERNEL:
-            # The compiler runs only while such a program does, and uses the fallback until it has probed the path.
+            # The map compiler runs only while such a program does, and uses the fallback until it has probed the path.
             bed.start(bed.client, [*self._network.client, "sleep", "inf"])
             until(self._connects_directly, "a connection by the direct path", pause=0.2)
 
     def rate(self, cell: str) -> float:
-        """Requests a second of one run. Raises Unavailable if a request fails or takes the wrong path."""
+        """Return the requests per second of one run. Raises Unavailable if a request fails or takes the wrong path."""
         if self._name != report.KERNEL:
             return self._load(cell)
         direct, fallback = self._count("kernel"), self._count("fallback")
@@ -133,7 +137,7 @@ class Column:
 
     def _run_client(self, argv: Sequence[str]) -> str:
         program = self._bed.start(self._bed.client, [*self._network.client, *argv])
-        if program.wait(_CLIENT_SECONDS):
+        if program.wait(_CLIENT_TIMEOUT):
             raise Unavailable(f"{argv[0]} failed: {brief(program.errors())}")
         return program.output()
 

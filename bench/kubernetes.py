@@ -1,6 +1,6 @@
-"""A Service through kube-proxy and through AppSwitch, in one cluster with real kubelets.
+"""Compares requests to a Kubernetes Service through kube-proxy and through AppSwitch, with real kubelets.
 
-The cluster is that of the tests, in namespaces of its own: tests/ must be on the path.
+It uses the tests' cluster, which runs in its own namespaces, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations
@@ -31,28 +31,28 @@ _CELLS = {report.KEPT: ("near", ""), report.NEW: ("near", "-H 'Connection: close
 
 
 def _deploy(cluster: Cluster, runtime: str) -> Namespace:
-    space = Namespace(cluster, runtime)
+    namespace = Namespace(cluster, runtime)
     for name, node in _NODES.items():
-        space.pod(name, container(_SERVER), nodeName=node)
-        space.service(name, 8080)
-    space.pod("client")
-    space.ready()
+        namespace.pod(name, container(_SERVER), nodeName=node)
+        namespace.service(name, 8080)
+    namespace.pod("client")
+    namespace.ready()
     for name in _NODES:
-        if space.answers("client", name, 1) != {"hello"}:
+        if namespace.answers("client", name, 1) != {"hello"}:
             raise Unavailable(f"the Service {name} does not answer under {runtime}")
-    return space
+    return namespace
 
 
-def _requests(lab: Lab, space: Namespace, cell: str) -> float:
-    """Thousands a second."""
+def _requests(lab: Lab, namespace: Namespace, cell: str) -> float:
+    """Return thousands of requests per second."""
     service, options = _CELLS[cell]
-    output = space.sh("client", f"wrk -t1 -c16 -d{3 * lab.settings.requests_s:.0f} {options} http://{service}:80/")
-    found = re.search(r"[1-9]\d* requests in.*\nRequests/sec: +([\d.]+)", output)
-    if found is None:
+    output = namespace.sh("client", f"wrk -t1 -c16 -d{3 * lab.settings.requests_s:.0f} {options} http://{service}:80/")
+    match = re.search(r"[1-9]\d* requests in.*\nRequests/sec: +([\d.]+)", output)
+    if match is None:
         raise Unavailable(f"errors, or no figure: {brief(output)}")
-    if space.runtime == "appswitch" and space.flows("client")[-1]["transport"] == "egress":
+    if namespace.runtime == "appswitch" and namespace.flows("client")[-1]["transport"] == "egress":
         raise Unavailable("the connections went over the pod network: the node agent is not synced")
-    return float(found[1]) / 1e3
+    return float(match[1]) / 1e3
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
@@ -61,8 +61,8 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
     try:
         with Cluster() as cluster:
             cluster.install()
-            spaces = {report.KUBE_PROXY: _deploy(cluster, "runc"), report.APPSWITCH: _deploy(cluster, "appswitch")}
-            variants = {name: partial(_requests, lab, space) for name, space in spaces.items()}
+            namespaces = {report.KUBE_PROXY: _deploy(cluster, "runc"), report.APPSWITCH: _deploy(cluster, "appswitch")}
+            variants = {name: partial(_requests, lab, namespace) for name, namespace in namespaces.items()}
             lab.alternate(report.REQUESTS, report.CELLS, dict(variants), partial(lab.results.put, report.REQUESTS))
     except (AssertionError, subprocess.TimeoutExpired) as error:
         raise Unavailable(f"the cluster failed: {error}") from None

@@ -1,4 +1,4 @@
-"""What the cases share: settings, compiled helpers, free ports, alternating runs."""
+"""What the benchmark cases share: settings, compiled helper programs, free ports and alternating runs."""
 
 from __future__ import annotations
 
@@ -22,29 +22,29 @@ HERE = Path(__file__).parent
 T = TypeVar("T")
 
 REFERENCE_ROUNDS = 3
-"""The rounds of a variant that is slow, and only shown for reference."""
+"""The number of rounds for a slow variant that is shown only for reference."""
 
 
 @dataclass(frozen=True)
 class Settings:
-    """How long and how often; the defaults are the full run, QUICK a short one."""
+    """The durations and repeat counts of a run. The defaults are those of a full run; QUICK is a short one."""
 
     rounds: int = 5
-    """Alternating runs of each figure."""
+    """The number of alternating runs behind each figure."""
     transfer_s: float = 0.4
-    """Length of a transfer in seconds: of iperf, or of datagrams one way."""
+    """The seconds of one iperf transfer, or of one stream of datagrams."""
     transactions: int = 1000
-    """Transactions of one run, after a warm-up of a tenth."""
+    """The transactions per run. A tenth as many precede them as a warm-up."""
     requests_s: float = 1.0
     """Length of one run of wrk, redis-benchmark or pgbench in seconds."""
     starts: int = 30
-    """Starts of a program in the start-up case."""
+    """How often the start-up case starts a program."""
     idle_s: float = 10.0
     """Idle time in which context switches, processor time and traffic are counted, in seconds."""
     listeners: int = 100
-    """New listeners whose news is awaited on all hosts of a cluster."""
+    """The number of new listeners whose propagation to all hosts of a cluster is timed."""
     deaths: int = 3
-    """Hosts of a cluster that are killed."""
+    """How often a host of the cluster is killed."""
 
 
 FULL = Settings()
@@ -53,27 +53,27 @@ QUICK = Settings(rounds=3, transfer_s=0.15, transactions=500, starts=10, idle_s=
 
 @dataclass
 class Lab:
-    """The run: its processes, its folder, its settings and its results."""
+    """The context of a benchmark run: its processes, temporary folder, settings and results."""
 
     procs: Procs
     folder: Path
     settings: Settings
     results: Results = field(default_factory=Results)
     machine: dict[str, str] = field(default_factory=dict)
-    """The run's description of the machine. A case adds what only it can find out."""
+    """The description of the machine. A case may add facts that only it can determine."""
     _switches: int = 0
 
     APPSWITCH: ClassVar[str] = "AppSwitch"
     NO_CORE: ClassVar[str] = "without the core"
-    #: What the switch of each of these variants leaves out.
+    #: The value of APPSWITCH_WITHOUT for each variant: with and without the compiled core.
     BOTH_WAYS: ClassVar[dict[str, str]] = {NO_CORE: "core", APPSWITCH: ""}
 
     def say(self, text: str) -> None:
-        """Progress, on standard error."""
+        """Print a progress message to standard error."""
         print(text, file=sys.stderr, flush=True)
 
     def switch(self, cpu: int | None = None, without: str = "") -> Switch:
-        """A new switch of this run (not yet up)."""
+        """Return a new switch for this run. It is not started yet."""
         self._switches += 1
         return Switch(self.procs, self.folder / f"switch{self._switches}", cpu, without)
 
@@ -84,18 +84,18 @@ class Lab:
 
     @cached_property
     def transact(self) -> list[str]:
-        """The command of the transaction client and server: transact.c, else peer.py."""
+        """The command of the transaction client and server: transact.c, or peer.py without a compiler."""
         program = self._compile("transact.c", "transact")
         return [str(program)] if program else [sys.executable, "-I", str(HERE / "peer.py")]
 
     @cached_property
     def udp(self) -> list[str]:
-        """The command of the UDP peers: udp.c. Raises Unavailable without a compiler."""
+        """The command of the UDP clients and servers, udp.c. Raises Unavailable without a compiler."""
         return self._compiled("udp")
 
     @cached_property
     def link(self) -> list[str]:
-        """The command of the link with delay: link.c. Raises Unavailable without a compiler."""
+        """The command of the link emulator, link.c. Raises Unavailable without a compiler."""
         return self._compiled("link")
 
     def _compiled(self, name: str) -> list[str]:
@@ -119,14 +119,14 @@ class Lab:
         keep: Callable[[str, str, list[T]], None],
         reference: str = "",
     ) -> None:
-        """Measure every cell with every variant in turn, `rounds` times, so that drift hits all alike.
+        """Measure every cell with every variant in turn, `rounds` times, so that drift affects all equally.
 
-        A cell that fails once is not measured (a lucky rest would hide the failure), and a variant is given
-        up after its second failed cell. `keep(cell, variant, samples)` is called for the cells that were
-        measured in all rounds; the idle cores during each sample are recorded under `idle_case(case)`.
-        The variant named `reference` stops after REFERENCE_ROUNDS.
+        A cell that fails once is not recorded, because its other samples would hide the failure. A variant is abandoned
+        after its second failed cell. `keep(cell, variant, samples)` is called for each cell that never failed, and the
+        idle cores during each sample are recorded under `idle_case(case)`. The variant named `reference` stops after
+        REFERENCE_ROUNDS.
         """
-        taken: dict[tuple[str, str], list[tuple[T, float]]] = {(c, v): [] for c in cells for v in variants}
+        measured: dict[tuple[str, str], list[tuple[T, float]]] = {(c, v): [] for c in cells for v in variants}
         failed: dict[tuple[str, str], str] = {}
         rounds = self.settings.rounds
         for number in range(1, rounds + 1):
@@ -135,16 +135,16 @@ class Lab:
                 for variant, measure in variants.items():
                     if variant == reference and number > REFERENCE_ROUNDS:
                         continue
-                    others = [reason for (_, v), reason in failed.items() if v == variant]
-                    if (cell, variant) in failed or len(others) >= 2:
-                        failed.setdefault((cell, variant), others[0] if others else "")
+                    failures = [reason for (_, v), reason in failed.items() if v == variant]
+                    if (cell, variant) in failed or len(failures) >= 2:
+                        failed.setdefault((cell, variant), failures[0] if failures else "")
                         continue
                     try:
-                        taken[cell, variant].append(with_idle_cores(partial(measure, cell)))
+                        measured[cell, variant].append(with_idle_cores(partial(measure, cell)))
                     except Unavailable as error:
                         failed[cell, variant] = f"run {number} of {rounds}: {error}"
                         self.say(f"{case}: {variant}, {cell}: {error}")
-        for (cell, variant), samples in taken.items():
+        for (cell, variant), samples in measured.items():
             if (cell, variant) in failed:
                 self.results.put(case, cell, variant, reason=failed[cell, variant])
             else:
@@ -166,12 +166,12 @@ class Lab:
         make: Callable[[ExitStack], Callable[[str], T]],
         stack: ExitStack,
     ) -> None:
-        """Set a variant up and add it to `variants`; when that is impossible, undo it and say why."""
-        own = ExitStack()
+        """Set up a variant with `make` and add it to `variants`. If that fails, clean up and record the reason."""
+        cleanup = ExitStack()
         try:
-            with own:
-                variants[name] = make(own)
-                stack.push(own.pop_all().__exit__)
+            with cleanup:
+                variants[name] = make(cleanup)
+                stack.push(cleanup.pop_all().__exit__)
         except Unavailable as error:
             self.skip(case, cells, name, str(error))
 
@@ -184,7 +184,7 @@ def need(*programs: str) -> None:
 
 
 def free_port() -> int:
-    """A TCP port that is free on 127.0.0.1 now."""
+    """Return a TCP port that is currently free on 127.0.0.1."""
     with socket.socket() as probe:
         probe.bind(("127.0.0.1", 0))
         port: int = probe.getsockname()[1]

@@ -1,8 +1,8 @@
-/* A link with delay between two network namespaces, for kernels without netem.
+/* Emulates a link with latency between two network namespaces, for kernels without netem. delay.py runs it.
  *
  *   link DEVICE MICROSECONDS NAMESPACE NAMESPACE
  *
- * Makes a TUN device in each namespace, prints "ready", and hands each packet to the other side after the delay.
+ * Creates a TUN device in each namespace, prints "ready", and forwards each packet to the other side after the delay.
  * While the queue is full it reads nothing, so every loss shows in the devices' own counters.
  */
 #define _GNU_SOURCE
@@ -29,7 +29,7 @@ struct packet {
 	char bytes[MTU];
 };
 
-/* The packets on their way in one direction, oldest first. */
+/* The packets in flight in one direction, oldest first. */
 struct direction {
 	int source, target;
 	unsigned head, count;
@@ -65,12 +65,12 @@ static int make_device(const char *name, const char *namespace)
 	return fd;
 }
 
-static void receive(struct direction *way, int64_t delay)
+static void receive(struct direction *queue, int64_t delay)
 {
-	for (; way->count < CAPACITY; way->count++) {
-		struct packet *packet = &way->ring[(way->head + way->count) % CAPACITY];
+	for (; queue->count < CAPACITY; queue->count++) {
+		struct packet *packet = &queue->ring[(queue->head + queue->count) % CAPACITY];
 
-		packet->length = read(way->source, packet->bytes, MTU);
+		packet->length = read(queue->source, packet->bytes, MTU);
 		if (packet->length < 0 && errno == EAGAIN)
 			return;
 		if (packet->length < 0)
@@ -79,16 +79,16 @@ static void receive(struct direction *way, int64_t delay)
 	}
 }
 
-/* Delivers what is due. Returns when the next packet is, or INT64_MAX. */
-static int64_t deliver(struct direction *way)
+/* Delivers the packets that are due. Returns the time at which the next one is due, or INT64_MAX. */
+static int64_t deliver(struct direction *queue)
 {
-	for (; way->count; way->count--, way->head = (way->head + 1) % CAPACITY) {
-		const struct packet *packet = &way->ring[way->head];
+	for (; queue->count; queue->count--, queue->head = (queue->head + 1) % CAPACITY) {
+		const struct packet *packet = &queue->ring[queue->head];
 
 		if (packet->due > now())
 			return packet->due;
 		/* EIO: the other device is not up yet. */
-		if (write(way->target, packet->bytes, packet->length) < 0 && errno != EIO)
+		if (write(queue->target, packet->bytes, packet->length) < 0 && errno != EIO)
 			die("write");
 	}
 	return INT64_MAX;
@@ -96,7 +96,7 @@ static int64_t deliver(struct direction *way)
 
 int main(int argc, char **argv)
 {
-	static struct direction ways[2];
+	static struct direction queues[2];
 
 	if (argc != 5) {
 		fprintf(stderr, "usage: link DEVICE MICROSECONDS NAMESPACE NAMESPACE\n");
@@ -105,8 +105,8 @@ int main(int argc, char **argv)
 	int64_t delay = atoll(argv[2]) * 1000;
 
 	for (int i = 0; i < 2; i++)
-		ways[i].source = ways[1 - i].target = make_device(argv[1], argv[3 + i]);
-	/* A cable is punctual, and does not queue for a core. */
+		queues[i].source = queues[1 - i].target = make_device(argv[1], argv[3 + i]);
+	/* Keep the delay exact: minimise the timer slack and the wait for a core. */
 	prctl(PR_SET_TIMERSLACK, 1);
 	setpriority(PRIO_PROCESS, 0, -20);
 	puts("ready");
@@ -117,10 +117,10 @@ int main(int argc, char **argv)
 		int64_t next = INT64_MAX;
 
 		for (int i = 0; i < 2; i++) {
-			int64_t due = deliver(&ways[i]);
+			int64_t due = deliver(&queues[i]);
 
 			next = due < next ? due : next;
-			sources[i] = (struct pollfd){ .fd = ways[i].source, .events = ways[i].count < CAPACITY ? POLLIN : 0 };
+			sources[i] = (struct pollfd){ .fd = queues[i].source, .events = queues[i].count < CAPACITY ? POLLIN : 0 };
 		}
 		int64_t left = next - now();
 		struct timespec timeout = { 0 };
@@ -131,6 +131,6 @@ int main(int argc, char **argv)
 			die("ppoll");
 		for (int i = 0; i < 2; i++)
 			if (sources[i].revents)
-				receive(&ways[i], delay);
+				receive(&queues[i], delay);
 	}
 }

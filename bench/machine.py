@@ -1,4 +1,4 @@
-"""The description of the machine and of the tools."""
+"""Describes the machine and the versions of the tools, for the benchmarks' pages."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from .cpu import with_idle_cores
 from .switch import command
 
 IDLE = "Idle cores before the run"
-"""Its value is like `1.98 of 2`."""
+"""The label of a row whose value looks like `1.98 of 2`."""
 
 
 def describe() -> dict[str, str]:
-    """What cannot be told is left out or says `not installed`."""
+    """Return the description by label. An unknown value is omitted, or reads `not installed`."""
     cpus = sorted(os.sched_getaffinity(0))
     _, idle = with_idle_cores(lambda: time.sleep(1))
     rows = [
@@ -31,19 +31,19 @@ def describe() -> dict[str, str]:
         ("Load average at the start", " ".join(f"{load:.2f}" for load in os.getloadavg())),
         (IDLE, f"{idle:.2f} of {len(cpus)}"),
         ("Python", platform.python_version()),
-        ("AppSwitch", _said([command(), "version"]).removeprefix("appswitch ")),
+        ("AppSwitch", _version_line([command(), "version"]).removeprefix("appswitch ")),
         ("Commit", _commit()),
-        ("iperf", _said(["iperf", "-v"])),
-        ("nginx", _said(["nginx", "-v"]).removeprefix("nginx version: ")),
-        ("wrk", _said(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
+        ("iperf", _version_line(["iperf", "-v"])),
+        ("nginx", _version_line(["nginx", "-v"]).removeprefix("nginx version: ")),
+        ("wrk", _version_line(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
         *((name, _package_version(name.lower())) for name in ("HAProxy", "passt", "slirp4netns")),
-        ("C compiler", _said(["gcc", "--version"])),
+        ("C compiler", _version_line(["gcc", "--version"])),
     ]
     return {name: value for name, value in rows if value}
 
 
 def _commit() -> str:
-    """The commit that is measured; "" outside a repository."""
+    """Return the commit that is being measured, or "" outside a repository."""
     git = ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty"]
     try:
         return subprocess.run(git, capture_output=True, text=True, timeout=10).stdout.strip()
@@ -52,8 +52,8 @@ def _commit() -> str:
 
 
 def _package_version(package: str) -> str:
-    """The version of a Debian package (its pasta reports none itself); "" when that is not known."""
-    version = _said(["dpkg-query", "--show", "--showformat=${Version}", package])
+    """Return the version of a Debian package, or "" if it is unknown. Debian's pasta reports no version itself."""
+    version = _version_line(["dpkg-query", "--show", "--showformat=${Version}", package])
     return version if version[0].isdigit() else ""
 
 
@@ -73,10 +73,12 @@ def _cpu_model() -> str:
 
 def _hypervisor() -> str:
     try:
-        done = subprocess.run(["lscpu"], capture_output=True, text=True, timeout=10, env={**os.environ, "LC_ALL": "C"})
+        result = subprocess.run(
+            ["lscpu"], capture_output=True, text=True, timeout=10, env={**os.environ, "LC_ALL": "C"}
+        )
     except (OSError, subprocess.TimeoutExpired):
         return ""
-    for line in done.stdout.splitlines():
+    for line in result.stdout.splitlines():
         if line.startswith("Hypervisor vendor:"):
             return line.partition(":")[2].strip()
     return "none seen"
@@ -86,14 +88,14 @@ def _memory_gib() -> float:
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
 
 
-def _said(argv: list[str]) -> str:
-    """The first line that a tool prints about its version, whatever its exit code."""
+def _version_line(argv: list[str]) -> str:
+    """Return the first line of a version command's output, whatever its exit code."""
     if shutil.which(argv[0]) is None:
         return "not installed"
     try:
-        done = subprocess.run(argv, capture_output=True, text=True, timeout=10)
+        result = subprocess.run(argv, capture_output=True, text=True, timeout=10)
     except (OSError, subprocess.TimeoutExpired):
         return "no answer"
-    lines = (done.stdout + done.stderr).strip().splitlines()
-    # A traceback's first line says nothing.
+    lines = (result.stdout + result.stderr).strip().splitlines()
+    # The first line of a traceback is not a version.
     return "no answer" if not lines or lines[0].startswith("Traceback") else lines[0].strip()

@@ -1,4 +1,4 @@
-"""A network namespace without a name: it belongs to one sleeping process, and ends with it however the run ends."""
+"""An anonymous network namespace. A sleeping process holds it, so it disappears however the run ends."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ from .procs import Procs, Unavailable, until
 
 
 class Namespace:
-    """A namespace with `lo` up; a command that is to run in it begins with `enter`."""
+    """A network namespace with `lo` up. Prefix a command with `enter` to run it inside."""
 
     def __init__(self, procs: Procs, parent: Namespace | None = None, *, rootless: bool = False) -> None:
-        """An ordinary user gets it in a user namespace: that of `parent`, or a new one.
+        """Create the namespace. Without root, it belongs to the user namespace of `parent`, or to a new one.
 
-        `rootless`: with a new user namespace in any case, as a rootless container has it.
-        Raises Unavailable when a tool or the permission is missing.
+        With `rootless` it always gets a new user namespace, like a rootless container.
+        Raises Unavailable if a tool or the permission is missing.
         """
         need("unshare", "nsenter", "ip")
         root = os.geteuid() == 0
@@ -28,19 +28,19 @@ class Namespace:
         self.enter = ["nsenter", f"--target={self.pid}", *user, "--net", "--"]
         until(self._exists, "a new network namespace")
         self.ip("link set lo up")
-        # Loopback does this by default. Without it, a client of short connections runs out of ports within seconds.
+        # Reuse TIME_WAIT ports, as loopback does by default. Otherwise short connections exhaust them within seconds.
         procs.run([*self.enter, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/tcp_tw_reuse"])
 
     def _exists(self) -> bool:
         if self._holder.poll() is not None:
             raise Unavailable("a network namespace could not be made (no permission?)")
-        # It is in its namespace, with its user mapped, once it has become `sleep`.
+        # Once the holder has executed `sleep`, it is in its namespace and its user is mapped.
         return Path(f"/proc/{self.pid}/comm").read_text().strip() == "sleep"
 
     def ip(self, command: str) -> str:
-        """Run ip(8) inside."""
+        """Run ip(8) in the namespace and return its output."""
         return self._procs.run([*self.enter, "ip", *command.split()])
 
     def close(self) -> None:
-        """Release it before the run ends."""
+        """Release the namespace before the run ends."""
         self._procs.stop(self._holder)

@@ -1,6 +1,6 @@
-"""Stands in for transact.c where there is no C compiler, by the same command lines.
+"""A client and server of one-byte transactions. It replaces transact.c, with the same arguments, without a C compiler.
 
-Slower by the interpreter's time, on both sides of every comparison.
+The interpreter's overhead makes it slower, but equally on both sides of every comparison.
 """
 
 from __future__ import annotations
@@ -13,72 +13,71 @@ import time
 
 
 def serve_blocking(listener: socket.socket) -> None:
-    """Accept, read one byte, answer byte + 1, close; for ever."""
+    """Serve forever: accept, read one byte, reply with that byte plus 1, and close."""
     while True:
-        end, _ = listener.accept()
-        with end:
-            byte = end.recv(1)
+        sock, _ = listener.accept()
+        with sock:
+            byte = sock.recv(1)
             if byte:
-                end.send(bytes([byte[0] + 1]))
+                sock.send(bytes([byte[0] + 1]))
 
 
 def serve_polling(listener: socket.socket) -> None:
-    """The same from an epoll loop without a blocking call."""
+    """Serve like `serve_blocking`, but from an epoll loop with non-blocking sockets."""
     listener.setblocking(False)
     poller = select.epoll()
     poller.register(listener, select.EPOLLIN)
-    open_ends: dict[int, socket.socket] = {}
+    connections: dict[int, socket.socket] = {}
 
-    def answer(end: socket.socket) -> bool:
+    def answer(sock: socket.socket) -> bool:
         try:
-            byte = end.recv(1)
+            byte = sock.recv(1)
         except BlockingIOError:
             return False
         if byte:
-            end.send(bytes([byte[0] + 1]))
-        end.close()
+            sock.send(bytes([byte[0] + 1]))
+        sock.close()
         return True
 
     while True:
-        for number, _ in poller.poll():
-            if number in open_ends:
-                answer(open_ends.pop(number))
+        for fd, _ in poller.poll():
+            if fd in connections:
+                answer(connections.pop(fd))
                 continue
             try:
-                end, _ = listener.accept()
+                sock, _ = listener.accept()
             except BlockingIOError:
                 continue
-            end.setblocking(False)
-            key = end.fileno()
-            if not answer(end):
-                poller.register(end, select.EPOLLIN)
-                open_ends[key] = end
+            sock.setblocking(False)
+            key = sock.fileno()
+            if not answer(sock):
+                poller.register(sock, select.EPOLLIN)
+                connections[key] = sock
 
 
 def client(host: str, port: int, warm_up: int, count: int) -> None:
-    """Transactions one after another; prints the nanoseconds in connect, exchange and close of each."""
+    """Run transactions in sequence. Print the nanoseconds that each spent in connect, exchange and close."""
     address = socket.getaddrinfo(host, port, socket.AF_INET, socket.SOCK_STREAM)[0][4]
-    taken: list[tuple[int, int, int]] = []
+    timings: list[tuple[int, int, int]] = []
     for number in range(-warm_up, count):
-        begin = time.monotonic_ns()
-        end = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
-        end.connect(address)
+        started = time.monotonic_ns()
+        sock = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
+        sock.connect(address)
         connected = time.monotonic_ns()
-        end.send(b"a")
-        back = end.recv(1)
+        sock.send(b"a")
+        reply = sock.recv(1)
         answered = time.monotonic_ns()
-        end.close()
+        sock.close()
         closed = time.monotonic_ns()
-        if back != b"b":
+        if reply != b"b":
             sys.exit("peer: a wrong byte came back")
         if number >= 0:
-            taken.append((connected - begin, answered - connected, closed - answered))
-    for row in taken:
+            timings.append((connected - started, answered - connected, closed - answered))
+    for row in timings:
         print(*row)
 
 
 def main() -> None:
-    """Parse the command line and do it."""
     parser = argparse.ArgumentParser(description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     server_parser = commands.add_parser("server")

@@ -1,4 +1,4 @@
-"""Requests per second of nginx and Redis through AppSwitch, and through what a user would pick instead."""
+"""Measures the request rates of nginx and Redis through AppSwitch and through its alternatives (forwarders.py)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ PEERS: dict[str, Connect] = {
 
 
 def run(lab: Lab) -> None:
-    """Measure native loopback, AppSwitch and every peer in turn."""
+    """Measure native loopback, AppSwitch and each alternative in turn."""
     need("nginx", "wrk", "redis-server", "redis-benchmark")
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
@@ -45,7 +45,9 @@ def _servers(lab: Lab, label: str) -> dict[str, list[str]]:
 
 
 def _clients(lab: Lab, execute: Callable[[list[str]], str], addresses: dict[str, str], port_offset: int = 0) -> Measure:
-    """`execute` runs a client where it belongs, and returns its output."""
+    """Return a function that measures a cell. `execute` runs a client in the variant's network and returns its
+    output.
+    """
     nginx = f"{addresses['nginx']}:{PORTS['nginx'] + port_offset}"
     redis = stores.RedisClient(lab, execute, PORTS["redis"] + port_offset)
 
@@ -57,22 +59,22 @@ def _clients(lab: Lab, execute: Callable[[list[str]], str], addresses: dict[str,
     return measure
 
 
-def _forwarded(lab: Lab, label: str, connect: Connect, own: ExitStack) -> Measure:
-    route = connect(lab, own, list(PORTS.values()))
+def _forwarded(lab: Lab, label: str, connect: Connect, stack: ExitStack) -> Measure:
+    route = connect(lab, stack, list(PORTS.values()))
     for kind, argv in _servers(lab, label).items():
-        own.callback(lab.procs.stop, lab.procs.spawn([*route.server.enter, *argv]))
+        stack.callback(lab.procs.stop, lab.procs.spawn([*route.server.enter, *argv]))
         wait_listening(route.server.pid, PORTS[kind])
     addresses = dict.fromkeys(PORTS, route.address)
     return _clients(lab, lambda argv: lab.procs.run([*route.client.enter, *argv]), addresses, route.port_offset)
 
 
-def _appswitch(lab: Lab, own: ExitStack) -> Measure:
-    switch = own.enter_context(lab.switch())
+def _appswitch(lab: Lab, stack: ExitStack) -> Measure:
+    switch = stack.enter_context(lab.switch())
     addresses = {}
     for kind, argv in _servers(lab, "appswitch").items():
         name = f"bench-{kind}"
         server = lab.procs.spawn(switch.run(*argv, name=name), env=switch.env)
-        own.callback(lab.procs.stop, server)
+        stack.callback(lab.procs.stop, server)
         switch.wait_service(name, server)
         addresses[kind] = switch.address(name)
     return _clients(lab, lambda argv: lab.procs.run(switch.run(*argv), env=switch.env), addresses)

@@ -1,4 +1,4 @@
-"""docs/benchmarks.svg: throughput by write size as grouped bars. Pure."""
+"""Draws docs/benchmarks.svg: the throughput for each write size, as grouped bars. Pure."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Child processes that never outlive the run, and commands with a time limit."""
+"""Runs the benchmarks' child processes so that they never outlive the run, and runs commands with a timeout."""
 
 from __future__ import annotations
 
@@ -22,30 +22,30 @@ T = TypeVar("T")
 
 
 class Unavailable(Exception):
-    """Something could not be measured; the text says why, in one sentence."""
+    """Raised when something cannot be measured. The message gives the reason in one sentence."""
 
 
 def until(probe: Callable[[], T | None], what: str, seconds: float = 10.0, pause: float = 0.01) -> T:
-    """Ask `probe` until it gives something true; after `seconds` Unavailable: `what` did not happen."""
+    """Poll `probe` until it returns a true value, and return that. Raises Unavailable, naming `what`, on timeout."""
     deadline = time.monotonic() + seconds
     while True:
-        found = probe()
-        if found:
-            return found
+        result = probe()
+        if result:
+            return result
         if time.monotonic() > deadline:
             raise Unavailable(f"{what} did not happen within {seconds:g} s")
         time.sleep(pause)
 
 
 def brief(text: str) -> str:
-    """The last line of a program's complaint that says anything, for a one-sentence reason."""
+    """Return the last non-blank line of a program's error output, for use in a one-sentence message."""
     lines = [line.strip() for line in text.splitlines() if line.strip()]
     return lines[-1] if lines else "it said nothing"
 
 
 @dataclass
 class Procs:
-    """Starts processes in sessions of their own (Ctrl-C reaches us alone) and ends them all at the exit."""
+    """Starts processes and stops them all on exit. Each has its own session, so Ctrl-C reaches only this process."""
 
     _live: list[subprocess.Popen[bytes]] = field(default_factory=list)
 
@@ -55,7 +55,7 @@ class Procs:
     def __exit__(
         self, kind: type[BaseException] | None, exc: BaseException | None, trace: TracebackType | None
     ) -> None:
-        # All at once first, so that the waiting overlaps.
+        # Signal all processes first, so that they exit in parallel.
         for proc in self._live:
             _signal_group(proc, signal.SIGTERM)
         for proc in reversed(self._live[:]):
@@ -70,13 +70,13 @@ class Procs:
         env: Mapping[str, str] | None = None,
         cpu: int | None = None,
     ) -> subprocess.Popen[bytes]:
-        """Start a program with nothing to read, writing to files (or nowhere), pinned to `cpu` if given.
+        """Start a program with no input. Its output goes to `out` and `err`, or is discarded. `cpu` pins it.
 
-        Raises Unavailable when it cannot be started.
+        Raises Unavailable if it cannot be started.
         """
 
         def prepare() -> None:
-            # The kernel ends the child even if this process is killed outright.
+            # Have the kernel kill the child even if this process gets SIGKILL.
             _libc.prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
             if cpu is not None:
                 os.sched_setaffinity(0, {cpu})
@@ -101,7 +101,7 @@ class Procs:
         return proc
 
     def stop(self, proc: subprocess.Popen[bytes], grace: float = 0.3) -> None:
-        """End a started process and its group: asked first, killed after `grace` seconds."""
+        """Stop a process and its group with SIGTERM, and with SIGKILL after `grace` seconds."""
         _signal_group(proc, signal.SIGTERM)
         try:
             proc.wait(grace)
@@ -120,13 +120,13 @@ class Procs:
         cpu: int | None = None,
         must_print: bool = False,
     ) -> str:
-        """Run a program to its end and return what it printed.
+        """Run a program to completion and return its standard output.
 
-        Raises Unavailable when it fails, cannot be started or takes longer than `seconds`, and, with
-        `must_print`, when it prints nothing (iperf 2 exits with 0 even if it could not connect).
+        Raises Unavailable if it fails, cannot be started or takes longer than `seconds`. With `must_print`, empty
+        output is a failure too, because iperf 2 exits with 0 even if it could not connect.
         """
         name = " ".join([Path(argv[0]).name, *argv[1:2]])
-        # Files, not pipes: a background child that keeps a pipe open would hold us here for ever.
+        # Use files, because a background child that kept a pipe open would block the read forever.
         with tempfile.TemporaryDirectory(prefix="appswitch-bench-") as folder:
             out, err = Path(folder, "out"), Path(folder, "err")
             proc = self.spawn(argv, out=out, err=err, env=env, cpu=cpu)
@@ -137,7 +137,7 @@ class Procs:
             finally:
                 self.stop(proc)
             if code:
-                raise Unavailable(f"`{name}` failed ({_ending(code)}): {brief(err.read_text(errors='replace'))}")
+                raise Unavailable(f"`{name}` failed ({_describe_exit(code)}): {brief(err.read_text(errors='replace'))}")
             text = out.read_text(errors="replace")
             if must_print and not text.strip():
                 raise Unavailable(f"`{name}` failed: {brief(err.read_text(errors='replace'))}")
@@ -145,21 +145,21 @@ class Procs:
 
 
 def _wait(proc: subprocess.Popen[bytes], seconds: float) -> int:
-    """Like `proc.wait`, but returns at once: that polls every 50 ms, which would count as idle time."""
+    """Wait like `proc.wait`, but on a pidfd. `proc.wait` polls every 50 ms, which would count as idle time."""
     pidfd = os.pidfd_open(proc.pid)
     try:
         ended = select.select([pidfd], [], [], seconds)[0]
     finally:
         os.close(pidfd)
-    return proc.wait(seconds if ended else 0)  # a tracer reaps it first
+    return proc.wait(seconds if ended else 0)  # a tracer must reap a traced process first
 
 
-def _ending(code: int) -> str:
+def _describe_exit(code: int) -> str:
     return f"exit code {code}" if code > 0 else signal.Signals(-code).name
 
 
 def _signal_group(proc: subprocess.Popen[bytes], number: int) -> None:
-    # Only while the leader is not reaped: until then its number cannot belong to anybody else.
+    # Signal only while the leader is unreaped, because afterwards its pid may be reused.
     if proc.poll() is None:
         try:
             os.killpg(proc.pid, number)

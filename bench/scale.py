@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Any
 
 from . import machine, scale_plot
-from .page import KEPT, ROOT
+from .page import RESULTS_DIR, ROOT
 from .report import scale as report
 from .report import signing
 from .report.tables import replace_section, section_of
@@ -94,7 +94,7 @@ def main() -> int:
     parser.add_argument("--workers", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--write", type=Path, default=ROOT / "docs", metavar="DIR")
     wish = parser.parse_args()
-    kept = KEPT / "scale.json"
+    kept = RESULTS_DIR / "scale.json"
     if not wish.again:
         try:
             run = simulate(wish.quick, wish.workers)
