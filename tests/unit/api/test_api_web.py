@@ -50,7 +50,7 @@ def status(address: bytes, request: bytes = b"GET / HTTP/1.1\r\n\r\n") -> int:
         return int(sock.recv(100).split()[1])
 
 
-def test_what_is_no_request_is_refused(address: bytes) -> None:
+def test_a_malformed_request_is_refused(address: bytes) -> None:
     assert status(address, b"GET / HTTP/1.0\n\n") == 200
     assert status(address, b"good morning to you\r\n\r\n") == 400
     assert status(address, b"GET /" + b"x" * web.MAX_HEAD_SIZE) == 431
@@ -62,7 +62,7 @@ def test_targets_and_headers_are_parsed_as_rfc_9112_says(address: bytes) -> None
     assert status(address, b"GET / HTTP/1.1\r\nHost : x\r\n\r\n") == 400
 
 
-def test_one_user_has_only_so_many_connections(address: bytes) -> None:
+def test_connections_per_user_are_limited(address: bytes) -> None:
     with ExitStack() as stack:
         for _ in range(web.MAX_CONNECTIONS_PER_PEER):
             stack.enter_context(connect(address))
@@ -100,7 +100,7 @@ def test_the_server_ends_after_its_last_client(listener: socket.socket) -> None:
         ("/v1/flows?verdict=good", 400, "allowed"),
     ],
 )
-def test_a_wrong_request_gets_its_cause(target: str, code: int, words: str) -> None:
+def test_an_invalid_request_gets_an_error_with_the_cause(target: str, code: int, words: str) -> None:
     path, _, query = target.partition("?")
     with pytest.raises(web.HttpRefusal, match=words) as refusal:
         routes.find(path, query)
@@ -117,7 +117,7 @@ def test_any_bytes_are_refused_or_give_known_arguments(route: routes.ApiRoute, v
         assert arguments.keys() <= {parameter.key or parameter.name for parameter in found.parameters}
 
 
-def test_an_address_is_loopback_unless_another_is_written() -> None:
+def test_the_listen_address_defaults_to_loopback() -> None:
     assert {listen_address.canonical(text) for text in ("9742", ":9742", "LocalHost:09742")} == {"127.0.0.1:9742"}
     assert listen_address.parse("[::]:1") == ("::", 1)
     assert listen_address.parse("0.0.0.0:1") == ("0.0.0.0", 1)

@@ -91,7 +91,7 @@ def test_a_mistake_is_reported_with_its_file_and_line(load, text, line, words):
     assert words in caught.value.text
 
 
-def test_mistakes_in_other_files_name_those(load):
+def test_errors_in_other_files_name_those_files(load):
     for files, place in (
         ({"pay/app.toml": PART + "oops = 1"}, "pay/app.toml:3"),
         ({"pay/app.toml": PART, "pay/.env": "A=1\n\n\nB='secret\n"}, "pay/.env:4"),
@@ -231,7 +231,7 @@ def test_a_plan_has_each_part_after_its_needs_or_is_refused(graph):
 
 
 @given(st.lists(st.sampled_from([b"\x1b", b"[", b"]", b"2", b"J", b"m", b"\r", b"\n", b"\x07", b"\xc2\x9b", b"\xff"])))
-def test_output_commands_a_terminal_only_by_colours(pieces):
+def test_output_has_no_control_characters_except_colours(pieces):
     lines, rest = logs.split(b"".join(pieces), final=True)
     assert not rest
     assert all(logs.COLOR.sub("", line).isprintable() for line in lines)

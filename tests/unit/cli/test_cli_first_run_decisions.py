@@ -22,7 +22,7 @@ APPARMOR = "--security-opt apparmor=unconfined"
         (Privileges(False, 0, container=True, userns_restricted=True), f"--user 0 {CAPS} {APPARMOR}"),
     ],
 )
-def test_all_options_are_named_at_once(have: Privileges, options: str) -> None:
+def test_the_advice_names_all_missing_options(have: Privileges, options: str) -> None:
     assert f"`{options}`" in remedy(have)
 
 

@@ -70,7 +70,7 @@ def test_each_field_of_a_message_is_checked() -> None:
             wire.read_message(message)
 
 
-def test_rows_that_are_replaced_make_room(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replaced_rows_free_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica, "MAX_BYTES", 1500)
     here = Replica("a", 1)
     here.alive("b")
@@ -79,7 +79,7 @@ def test_rows_that_are_replaced_make_room(monkeypatch: pytest.MonkeyPatch) -> No
     assert here.version("b") == (1, 2)
 
 
-def test_a_message_that_comes_twice_is_no_reason_to_ask_its_host() -> None:
+def test_a_duplicate_message_triggers_no_fetch() -> None:
     here = Replica("a", 1)
     here.alive("b")
     [message] = Replica("b", 5).change({b"k": b"v"}).broadcasts
@@ -90,12 +90,12 @@ def test_a_message_that_comes_twice_is_no_reason_to_ask_its_host() -> None:
     assert list(here.behind()) == ["b"]
 
 
-def test_news_is_passed_on_once() -> None:
+def test_a_broadcast_is_forwarded_once() -> None:
     here, head = Replica("a", 1), pack([HEAD, "b", 5, 3])
     assert [here.on_broadcast(head).broadcasts for _ in range(2)] == [[head], []]
 
 
-def test_a_host_outdoes_a_message_of_its_earlier_start() -> None:
+def test_a_host_supersedes_a_message_from_its_previous_start() -> None:
     here = Replica("a", 1)
     assert here.on_broadcast(pack([HEAD, "a", 5, 3])).broadcasts == [here.head()]
     assert here.version("a") > (5, 3)
@@ -108,7 +108,7 @@ def test_states_are_read_up_to_their_limits() -> None:
         wire.read_states(pack([state] * 3), 1, 9)
 
 
-def test_a_keys_wear_is_told_in_steps_and_heard(tmp_path: Path) -> None:
+def test_key_usage_is_broadcast_in_steps_and_merged(tmp_path: Path) -> None:
     step, there, here = key_usage.LIMIT // 256, key_usage.KeyUsage({}), key_usage.KeyUsage({})
     there.add("key", step, 1)
     assert there.to_broadcast("key") == step

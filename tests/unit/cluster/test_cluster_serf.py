@@ -10,7 +10,7 @@ from appswitch.cluster.serf import PORT, SerfRefused, SerfSettings, resolve
 KEY, TEXT = bytes(16), "AAAAAAAAAAAAAAAAAAAAAA=="
 
 
-def test_closed_unless_it_is_asked_for() -> None:
+def test_serf_is_off_unless_enabled() -> None:
     assert resolve(None, None, None, None) is None
     assert resolve("off", "7946", "10.0.0.1", SerfSettings(KEY, (KEY,))) is None
 
@@ -22,7 +22,7 @@ def test_encrypted_and_plain() -> None:
     )
 
 
-def test_what_is_not_said_stays_and_keys_that_serf_changed_do() -> None:
+def test_omitted_settings_and_keys_changed_by_serf_are_preserved() -> None:
     changed = SerfSettings(KEY, (bytes(32), KEY), 99, (("10.0.0.1", 7),))
     assert resolve(None, None, None, changed) == changed
     assert resolve(TEXT, None, None, changed) == changed
@@ -45,13 +45,15 @@ def test_what_is_not_said_stays_and_keys_that_serf_changed_do() -> None:
         ),
     ],
 )
-def test_what_is_none_is_refused_in_a_sentence(which: str | None, port: str | None, seeds: str | None) -> None:
+def test_invalid_settings_are_refused_without_showing_the_secret(
+    which: str | None, port: str | None, seeds: str | None
+) -> None:
     with pytest.raises(SerfRefused, match="--serf") as refused:
         resolve(which, port, seeds, None)
     assert "secret-word" not in str(refused.value)
 
 
-def test_there_and_back() -> None:
+def test_settings_round_trip() -> None:
     settings = SerfSettings(KEY, (KEY, bytes(32)), 9, (("10.0.0.1", 7),))
     assert SerfSettings.of(json.loads(json.dumps(settings.document()))) == settings
     assert "00" not in repr(settings)

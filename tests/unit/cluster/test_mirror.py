@@ -33,7 +33,7 @@ def test_rows_and_claims_arrive_as_they_are_written(hosts):
     assert b.refused == 0
 
 
-def test_keys_come_to_other_hosts_by_news_and_by_states(hosts):
+def test_keys_reach_other_hosts_by_broadcast_and_by_state_sync(hosts):
     a, b = hosts
     ring = Ring.initial(bytes(32))
     b.hear(a.mirror.set_ring(ring))
@@ -49,7 +49,7 @@ def test_keys_come_to_other_hosts_by_news_and_by_states(hosts):
     assert b.refused == 0
 
 
-def test_what_no_poke_told_is_found_by_comparing(hosts):
+def test_a_full_comparison_publishes_unnotified_changes(hosts):
     a, b = hosts
     for n in range(3):
         a.table.put_service(row(n))
@@ -61,7 +61,7 @@ def test_what_no_poke_told_is_found_by_comparing(hosts):
     assert a.mirror.publish_all() == []
 
 
-def test_what_others_cannot_use_stays_here(hosts):
+def test_host_local_rows_are_not_published(hosts):
     a, b = hosts
     a.table.put_service(row(1, alone=True))
     a.table.put_service(row(2, epoch=b"", real=("127.0.0.1", 5)))
@@ -72,7 +72,7 @@ def test_what_others_cannot_use_stays_here(hosts):
     assert b.table.names_of(CLIENT) is None
 
 
-def test_a_poke_about_another_host_s_row_says_nothing(hosts):
+def test_a_notification_about_a_remote_row_publishes_nothing(hosts):
     a, b = hosts
     b.table.put_service(row(7))
     a.hear(b.mirror.publish_all())
@@ -94,7 +94,7 @@ def test_many_rows_are_written_in_batches(hosts, monkeypatch):
     assert len(b.remote()) == 35
 
 
-def test_the_rows_of_a_host_that_is_gone_go(hosts):
+def test_rows_of_a_departed_host_are_removed(hosts):
     a, b = hosts
     a.table.put_service(row())
     a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
@@ -107,7 +107,7 @@ def test_the_rows_of_a_host_that_is_gone_go(hosts):
     assert len(b.table.lookup(VIP, 80)[0]) == 1
 
 
-def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
+def test_a_relay_endpoint_is_added_and_removed_with_its_host(hosts):
     a, b = hosts
     place = PeerEndpoint(("10.0.0.1", 5), b"12345678")
     a.table.set_relay("", place)
@@ -131,7 +131,7 @@ def test_where_a_host_s_relay_is_comes_and_goes_with_it(hosts):
     assert b.table.relay("a") is None
 
 
-def test_a_new_router_takes_the_rows_over_without_a_blink(hosts):
+def test_a_new_router_takes_over_rows_without_a_gap(hosts):
     """What is right stays, what changed meanwhile follows at the first sync."""
     a, b = hosts
     for n in range(3):
@@ -154,7 +154,7 @@ def test_a_new_router_takes_the_rows_over_without_a_blink(hosts):
     assert b.mirror.replica.epoch > 2 << 32
 
 
-def test_the_rows_of_hosts_unheard_of_go_in_the_end(hosts):
+def test_stale_rows_of_unknown_hosts_are_dropped(hosts):
     a, b = hosts
     a.table.put_service(row())
     b.hear(a.mirror.publish_all())
@@ -166,7 +166,7 @@ def test_the_rows_of_hosts_unheard_of_go_in_the_end(hosts):
     assert b.remote() == []
 
 
-def test_a_router_that_forgot_its_epoch_outdoes_what_others_know(hosts):
+def test_a_router_that_lost_its_epoch_supersedes_its_old_rows(hosts):
     a, b = hosts
     a.table.put_service(row(1))
     b.hear(a.mirror.publish_all())
@@ -181,7 +181,7 @@ def test_a_router_that_forgot_its_epoch_outdoes_what_others_know(hosts):
     assert a.table.epoch() == a.mirror.replica.epoch
 
 
-def test_rows_that_are_none_are_refused_and_the_others_taken(hosts):
+def test_invalid_rows_are_refused_and_valid_ones_accepted(hosts):
     a, b = hosts
     good, bad = rows.service_key(row(1)), rows.service_key(row(2))
     effects = a.mirror.replica.change({good: rows.service_value(row(1)), bad: b"junk", b"?": b"of a later version"})
@@ -190,7 +190,7 @@ def test_rows_that_are_none_are_refused_and_the_others_taken(hosts):
     assert b.refused == 1
 
 
-def test_a_claim_that_does_not_hold_is_logged_where_it_was_made(hosts, caplog):
+def test_a_losing_claim_is_logged_on_its_own_host(hosts, caplog):
     a, b = hosts
     a.table.set_claims(VIP, [Claim("web", VIP, 1000)])
     b.table.set_claims(VIP, [Claim("web", VIP, 1001)])
@@ -243,7 +243,7 @@ def test_a_restricted_mirror_exchanges_nothing_that_a_connection_needs(hosts):
     assert exchanged() == [(True, True, 2)] * 2
 
 
-def test_a_row_that_finds_no_room_is_written_later_and_holds_up_no_other(hosts, monkeypatch):
+def test_a_row_that_does_not_fit_is_retried_and_blocks_no_other(hosts, monkeypatch):
     def no_room(*_):
         raise OSError(28, "No space left on device")
 

@@ -68,7 +68,7 @@ def filled(hosts):
         ("ip = '172.17.0.0/16'", set()),
     ],
 )
-def test_rows_go_and_return_with_the_policy(filled, claim, lost):
+def test_rows_are_removed_and_restored_with_the_policy(filled, claim, lost):
     _, b = filled
     everything = usable(b)
     for by, missing in (("b", lost), ("a", set()), ("b", lost)):
@@ -87,7 +87,7 @@ def test_a_users_name_may_arrive_after_its_rows(filled):
         assert len(usable(b)) == count
 
 
-def test_rows_go_while_an_owned_name_has_their_address(filled):
+def test_rows_are_removed_while_an_owned_name_has_their_address(filled):
     _, b = filled
     enforce(b.table, owner("name = 'db*'", "host = 'b'"))
     b.table.set_claims(VIP, [Claim("db1", VIP, 0)])
@@ -98,7 +98,7 @@ def test_rows_go_while_an_owned_name_has_their_address(filled):
     assert len(usable(b)) == 6
 
 
-def test_the_router_follows_the_policy_without_news_from_other_hosts(filled):
+def test_the_router_follows_the_policy_without_updates_from_other_hosts(filled):
     _, b = filled
 
     async def main():
@@ -111,7 +111,7 @@ def test_the_router_follows_the_policy_without_news_from_other_hosts(filled):
     asyncio.run(main())
 
 
-def test_a_gateway_that_is_not_entitled_lets_nobody_out(hosts):
+def test_an_unauthorized_gateway_denies_all_egress(hosts):
     table = hosts[0].table
     destinations = EgressPolicy(SimpleNamespace(table=table, deny=lambda *denial: denial[-1]), DEFAULT_RANGE)
     enforce(table, owner("gateway = true", "host = 'b'"))
@@ -119,7 +119,7 @@ def test_a_gateway_that_is_not_entitled_lets_nobody_out(hosts):
 
 
 @pytest.mark.parametrize(("announced", "is_old"), [(None, True), (True, True), (["policy", "owners"], False)])
-def test_a_failed_member_is_judged_by_what_was_last_heard(hosts, announced, is_old):
+def test_a_failed_member_is_judged_by_its_last_known_state(hosts, announced, is_old):
     a, b = hosts
     a.table.records.put(USERS, CAPABILITIES, announced)
     b.hear(a.mirror.publish_all())

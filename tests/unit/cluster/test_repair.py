@@ -29,7 +29,7 @@ def heard_of(replica: Replica, *hosts: str) -> None:
         replica.on_broadcast(Replica(host, 7 << 32).head())
 
 
-def test_what_may_still_come_is_not_fetched() -> None:
+def test_changes_that_may_be_in_flight_are_not_fetched() -> None:
     replica, repair = made(3)
     heard_of(replica, "h1")
     repair.check(10.0)
@@ -42,7 +42,7 @@ def test_what_may_still_come_is_not_fetched() -> None:
     assert repair.due() == math.inf
 
 
-def test_rows_are_fetched_from_their_author_then_from_others_and_ever_more_rarely() -> None:
+def test_rows_are_fetched_from_their_author_then_from_others_with_backoff() -> None:
     replica, repair = made(3)
     heard_of(replica, "h1")
     repair.check(0.0)
@@ -62,7 +62,7 @@ def test_rows_are_fetched_from_their_author_then_from_others_and_ever_more_rarel
     assert waits[9] >= MAX_FETCH_DELAY / 2
 
 
-def test_many_are_fetched_from_one_then_a_few_from_themselves() -> None:
+def test_a_bulk_fetch_from_one_member_is_followed_by_a_few_from_authors() -> None:
     replica, repair = made(600)
     heard_of(replica, *(f"h{number}" for number in range(500)))
     repair.check(0.0)
@@ -73,7 +73,7 @@ def test_many_are_fetched_from_one_then_a_few_from_themselves() -> None:
     assert len(asks) == MAX_PEERS
 
 
-def test_as_long_as_it_goes_on_well_no_time_is_lost() -> None:
+def test_successful_fetches_continue_without_backoff() -> None:
     """Half of a large cluster comes back, and one member knows all of its rows."""
     replica, repair = made(2000)
     knowing = Replica("h1999", 1 << 32)
@@ -92,7 +92,7 @@ def test_as_long_as_it_goes_on_well_no_time_is_lost() -> None:
     assert now <= 2 * FETCH_DELAY * (1500 / MAX_WANTED + 1)
 
 
-def test_a_newcomer_that_tells_its_rows_is_not_asked() -> None:
+def test_a_new_member_that_sends_its_rows_is_not_asked() -> None:
     replica, repair = made(3)
     replica.alive("new")
     repair.joined("new", 5.0)
@@ -105,7 +105,7 @@ def test_a_newcomer_that_tells_its_rows_is_not_asked() -> None:
     assert repair.tick(due) == []
 
 
-def test_of_many_that_come_back_a_few_are_asked() -> None:
+def test_only_a_few_of_many_rejoining_members_are_asked() -> None:
     _, repair = made(300)
     for number in range(200):
         repair.joined(f"h{number}", 5.0)

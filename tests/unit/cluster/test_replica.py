@@ -173,7 +173,7 @@ class Impostor(Replica):
 
 
 @pytest.mark.parametrize("kind", [Careless, Impostor])
-def test_without_the_rules_it_does_not_hold(kind: type[Replica]) -> None:
+def test_the_model_check_fails_for_broken_replicas(kind: type[Replica]) -> None:
     class Broken(Network):
         pass
 
@@ -185,7 +185,7 @@ def test_without_the_rules_it_does_not_hold(kind: type[Replica]) -> None:
         run_state_machine_as_test(Broken, settings=tried)
 
 
-def test_a_bomb_is_refused_before_it_goes_off() -> None:
+def test_a_msgpack_bomb_is_refused_before_it_expands() -> None:
     """20 MiB of msgpack stand for 1.5 GiB of objects."""
     many = 20 << 20
     bombs = [
@@ -210,7 +210,7 @@ def test_a_bomb_is_refused_before_it_goes_off() -> None:
     assert not ours.behind()
 
 
-def test_what_others_say_of_others_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_state_received_about_other_hosts_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica, "MAX_ROWS", 20)
     monkeypatch.setattr(replica, "MAX_BYTES", 2000)
     monkeypatch.setattr(replica, "MAX_WAITING_TOTAL", 5)
@@ -263,7 +263,7 @@ def merged(parts: list[bytes]) -> dict[str, object]:
 
 
 @given(STATES, st.randoms())
-def test_merges_commute_and_may_be_repeated(states: list[tuple[str, int, int, bool]], random: object) -> None:
+def test_merges_are_commutative_and_idempotent(states: list[tuple[str, int, int, bool]], random: object) -> None:
     parts = made(states)
     whole = merged(parts)
     again = [*parts, *parts]
@@ -271,7 +271,7 @@ def test_merges_commute_and_may_be_repeated(states: list[tuple[str, int, int, bo
     assert merged(again) == whole
 
 
-def test_changes_that_come_too_early_wait_for_those_before_them() -> None:
+def test_out_of_order_changes_wait_for_their_predecessors() -> None:
     a, b = Replica("a", 5), Replica("b", 9)
     b.alive("a")
     b.merge(a.states())
@@ -286,7 +286,7 @@ def test_changes_that_come_too_early_wait_for_those_before_them() -> None:
     assert b.on_broadcast(second) == Effects()
 
 
-def test_a_restarted_author_does_not_make_its_rows_blink() -> None:
+def test_rows_stay_visible_while_their_author_restarts() -> None:
     a, b = Replica("a", first_epoch(0, 1)), Replica("b", 9)
     b.alive("a")
     a.change({b"k": b"1"})
@@ -298,7 +298,7 @@ def test_a_restarted_author_does_not_make_its_rows_blink() -> None:
     assert b.merge(again.states()).rows == {"a": {b"l": b"2"}}
 
 
-def test_a_start_that_knows_of_none_before_outdoes_it_when_it_hears() -> None:
+def test_a_restart_without_a_saved_epoch_supersedes_the_old_state() -> None:
     old, new, b = Replica("a", first_epoch(7 << 32, 1)), Replica("a", first_epoch(0, 2)), Replica("b", 9)
     b.alive("a")
     old.change({b"old": b"1"})
@@ -330,7 +330,7 @@ def test_rows_too_large_for_datagrams_are_announced_and_come_by_sync() -> None:
     assert all(len(broadcast) <= replica.MAX_CHANGE_SIZE + 200 for broadcast in few)
 
 
-def test_the_rows_of_a_host_that_is_gone_go_and_come_back_with_it() -> None:
+def test_rows_are_removed_and_restored_with_their_host() -> None:
     a, b, c = Replica("a", 5), Replica("b", 9), Replica("c", 1)
     b.alive("a")
     a.change({b"k": b"1"})
@@ -347,7 +347,7 @@ def test_the_rows_of_a_host_that_is_gone_go_and_come_back_with_it() -> None:
     assert b.rows("b") == {}
 
 
-def test_what_is_forgotten_leaves_room_for_others(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_forgotten_state_frees_capacity(monkeypatch: pytest.MonkeyPatch) -> None:
     for name, most in (("MAX_HOSTS", 3), ("MAX_WAITING_TOTAL", 2), ("MAX_ROWS", 3), ("MAX_BYTES", 10)):
         monkeypatch.setattr(replica, name, most)
     one = Replica("one", 1)
@@ -365,7 +365,7 @@ def test_what_is_forgotten_leaves_room_for_others(monkeypatch: pytest.MonkeyPatc
         one.forget_all_but({"one"})
 
 
-def test_a_host_with_more_than_a_part_is_told_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_host_larger_than_the_fetch_limit_is_sent_alone(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(replica, "MAX_FETCH_SIZE", 100)
     ours, other = Replica("me", 1 << 32), Replica("other", 2 << 32)
     for name, size in (("small", 10), ("large", 500)):
@@ -388,7 +388,7 @@ JUNK = st.recursive(
 
 
 @given(JUNK | st.tuples(st.sampled_from([1, 2]), st.just("b"), JUNK, JUNK, JUNK).map(list), st.binary(max_size=40))
-def test_anything_else_is_malformed_and_changes_nothing(junk: object, raw: bytes) -> None:
+def test_malformed_updates_change_nothing(junk: object, raw: bytes) -> None:
     one = Replica("a", 1)
     for data in (raw, wire.pack(junk)):
         for take in (one.on_broadcast, one.merge):
@@ -418,7 +418,7 @@ def test_a_flood_of_hosts_or_early_changes_is_bounded(monkeypatch: pytest.Monkey
         one.on_broadcast(wire.pack([2, "one too many", 1, 1]))
 
 
-def test_as_many_hosts_as_the_gossip_has_members() -> None:
+def test_the_replica_holds_as_many_hosts_as_gossip_has_members() -> None:
     one = Replica("a", 1)
     for number in range(GossipLimits().members - 1):
         one.alive(f"h{number}")
@@ -426,7 +426,7 @@ def test_as_many_hosts_as_the_gossip_has_members() -> None:
         one.on_broadcast(wire.pack([2, "one too many", 1, 1]))
 
 
-def test_a_part_is_what_is_later_and_no_more_than_fits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_fetch_returns_only_newer_state_up_to_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     ours, other = Replica("me", 1 << 32), Replica("other", 2 << 32)
     monkeypatch.setattr(replica, "MAX_FETCH_SIZE", 100)
     for name in ("a", "b", "c"):
@@ -449,14 +449,14 @@ def test_a_part_is_what_is_later_and_no_more_than_fits(monkeypatch: pytest.Monke
 
 
 @pytest.mark.parametrize("version", [b"", bytes(15), bytes(17), bytes(8) + b"\1" * 8, b"\xff" * 16])
-def test_versions_that_are_none(version: bytes) -> None:
+def test_invalid_versions_are_refused(version: bytes) -> None:
     ours = Replica("me", 1 << 32)
     with pytest.raises(MalformedUpdate):
         ours.on_peer_versions({"a": version})
     assert ours.behind() == []
 
 
-def test_a_first_change_stands_for_all_rows_only_of_a_host_that_is_unknown() -> None:
+def test_a_first_change_is_a_full_state_only_for_an_unknown_host() -> None:
     ours, again = Replica("me", 1 << 32), Replica("a", 5 << 32)
     ours.alive("a")
     ours.merge(Replica("a", 4 << 32).states())

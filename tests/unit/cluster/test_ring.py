@@ -56,12 +56,12 @@ def test_a_key_is_added_used_and_the_old_one_removed() -> None:
         (lambda ring: _after(ring, [("add", secret) for secret in SECRETS]).add(NEW), f"there are {MAX_KEYS} keys"),
     ],
 )
-def test_what_cannot_be_done_is_said_in_a_sentence(change, words) -> None:
+def test_an_invalid_operation_gets_an_error_message(change, words) -> None:
     with pytest.raises(KeyRefused, match=words):
         change(Ring.initial(OLD))
 
 
-def test_who_was_away_does_not_bring_a_removed_key_back() -> None:
+def test_a_returning_host_does_not_restore_a_removed_key() -> None:
     before = Ring.initial(OLD).add(NEW)
     after = before.use(name_of(NEW)).remove(name_of(OLD))
     assert before.merge(after) == after.merge(before) == after
@@ -70,7 +70,7 @@ def test_who_was_away_does_not_bring_a_removed_key_back() -> None:
     assert after.merge(theirs).secrets == [NEW, SECRETS[3]]
 
 
-def test_a_key_chosen_here_and_removed_there_is_kept() -> None:
+def test_making_a_key_primary_wins_over_its_concurrent_removal() -> None:
     both = Ring.initial(OLD).add(NEW)
     here, there = both.use(name_of(NEW)), both.remove(name_of(NEW))
     for merged in (here.merge(there), there.merge(here)):
@@ -92,7 +92,7 @@ def test_merging_is_commutative_and_idempotent_and_never_without_a_primary(one: 
         st.tuples(st.integers(0, 3), CHANGES) | st.tuples(st.integers(0, 3), st.integers(0, 3)), min_size=1, max_size=60
     )
 )
-def test_hosts_that_change_and_tell_in_any_order_agree(events) -> None:
+def test_hosts_converge_for_any_order_of_changes_and_merges(events) -> None:
     hosts = [Ring.initial(SECRETS[0])] * 4
     for host, event in events:
         hosts[host] = hosts[host].merge(hosts[event]) if isinstance(event, int) else changed(hosts[host], *event)
@@ -105,7 +105,7 @@ def test_hosts_that_change_and_tell_in_any_order_agree(events) -> None:
 
 
 @given(RINGS)
-def test_there_and_back(ring: Ring) -> None:
+def test_a_ring_round_trips(ring: Ring) -> None:
     assert Ring.of(json.loads(json.dumps(ring.document()))) == ring
     assert rows.ring(rows.ring_value(ring)) == ring
 
@@ -125,7 +125,7 @@ JSON = st.recursive(
 
 
 @given(JSON)
-def test_what_is_no_ring_is_refused(document) -> None:
+def test_a_malformed_ring_is_refused(document) -> None:
     with pytest.raises(ValueError):
         Ring.of(document)
     try:
@@ -150,7 +150,7 @@ def test_what_is_no_ring_is_refused(document) -> None:
         {"keys": [[name_of(OLD), 0, OLD.hex()], [name_of(b"short"), 0, b"short".hex()]]},
     ],
 )
-def test_a_ring_that_is_not_right_is_refused(change) -> None:
+def test_an_invalid_ring_is_refused(change) -> None:
     with pytest.raises(ValueError):
         Ring.of(Ring.initial(OLD).document() | change)
 
@@ -161,7 +161,7 @@ def test_keys_of_each_size_in_base64(size: int) -> None:
 
 
 @pytest.mark.parametrize("text", ["", "secret", "AAAA", base64.b64encode(bytes(31)).decode(), "ä" * 44])
-def test_other_keys_are_refused_in_a_sentence(text: str) -> None:
+def test_invalid_keys_get_an_error_message(text: str) -> None:
     with pytest.raises(KeyRefused, match="a key is 16, 24 or 32 bytes in base64") as refused:
         parse(text)
     assert "\n" not in str(refused.value)

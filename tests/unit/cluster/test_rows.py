@@ -48,7 +48,7 @@ CLAIMS = st.lists(
 
 
 @given(SERVICES)
-def test_a_service_arrives_with_all_that_means_something_elsewhere(row):
+def test_a_service_arrives_with_all_fields_that_other_hosts_need(row):
     key = rows.service_key(row)
     assert rows.is_service(key)
     arrived = rows.service("b", key, rows.service_value(row))
@@ -64,7 +64,7 @@ def test_claims_arrive(claims):
     assert rows.claims("b", key, rows.claims_value(claims)) == claims
 
 
-def test_only_what_others_can_use_is_told():
+def test_only_rows_usable_by_other_hosts_are_published():
     row = rows.service_of_key("", b"s" + bytes(27))
     assert not rows.is_published(row)
     row = dataclasses.replace(row, real=("10.0.0.1", 5), epoch=b"12345678")
@@ -91,7 +91,7 @@ def test_rows_that_would_break_connections_are_refused():
             rows.service("b", key, rows.service_value(dataclasses.replace(row, **changes)))
 
 
-def test_how_worn_a_key_is():
+def test_key_usage_rows_round_trip_and_are_validated():
     assert rows.key_usage(rows.key_usage_value("a37702d74b3c", 5)) == ("a37702d74b3c", 5)
     assert rows.key_usage(msgpack.packb(["a37702d74b3c", 5, "more"])) == ("a37702d74b3c", 5)
     for told in (None, [], ["k"], ["k", -1], [5, 5], ["k", "5"], ["k", 2**63]):
@@ -107,7 +107,7 @@ JUNK = st.recursive(
 
 
 @given(SERVICES, st.data())
-def test_a_field_that_is_not_right_makes_no_row(row, data):
+def test_a_row_with_an_invalid_field_is_refused(row, data):
     fields = msgpack.unpackb(rows.service_value(row), raw=False)
     place = data.draw(st.integers(0, len(fields) - 1))
     fields[place] = data.draw(JUNK)
@@ -133,7 +133,7 @@ def test_junk_is_malformed(junk, raw, kind):
         rows.relay(value)
 
 
-def test_later_versions_may_say_more():
+def test_extra_fields_of_later_versions_are_accepted():
     row = rows.service_of_key("b", b"s" + bytes(27))
     row = dataclasses.replace(row, bound=bytes(16), real=("10.0.0.1", 5), epoch=b"12345678", transport="auto")
     fields = msgpack.unpackb(rows.service_value(row), raw=False)

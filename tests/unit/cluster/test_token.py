@@ -23,14 +23,14 @@ ONE = Token("1f3a9c02", bytes(range(32)), (("10.0.0.1", 7942), ("2001:db8::1", 7
 
 
 @given(TOKENS)
-def test_there_and_back(one):
+def test_a_token_round_trips(one):
     text = token.encode(one)
     assert token.decode(text) == one
     assert text.isascii()
     assert text.replace("-", "").isalnum()
 
 
-def test_what_people_do_to_texts_does_no_harm():
+def test_decoding_ignores_case_and_whitespace():
     text = token.encode(ONE)
     assert token.decode(f" {text.upper()}\n") == ONE
     assert token.decode(text[:30] + "\n" + text[30:]) == ONE
@@ -41,7 +41,7 @@ def test_the_secret_does_not_show_by_accident():
 
 
 @given(TOKENS, st.data())
-def test_a_slip_is_noticed(one, data):
+def test_a_typo_or_truncation_is_detected(one, data):
     text = token.encode(one)
     place = data.draw(st.integers(len(token.PREFIX), len(text) - 1))
     letter = data.draw(st.sampled_from("abcdefghijklmnopqrstuvwxyz234567").filter(lambda c: c != text[place]))
@@ -51,7 +51,7 @@ def test_a_slip_is_noticed(one, data):
 
 
 @given(st.text(max_size=100) | st.from_regex(r"as1-[a-z2-7]{0,200}", fullmatch=True))
-def test_any_other_text_is_refused_in_a_sentence(text):
+def test_any_other_text_gets_an_error_message(text):
     with pytest.raises(TokenError) as refused:
         token.decode(text)
     assert "\n" not in str(refused.value)
@@ -63,7 +63,7 @@ def sealed(data: bytes) -> str:
 
 
 @given(st.binary(max_size=120))
-def test_right_sums_do_not_make_a_token(data):
+def test_a_valid_checksum_alone_does_not_make_a_token(data):
     try:
         found = token.decode(sealed(data))
     except TokenError:
@@ -88,6 +88,6 @@ def test_right_sums_do_not_make_a_token(data):
         (sealed(b"\x01A" + bytes(32) + b"\x01\x04" + bytes(6)), "is malformed"),
     ],
 )
-def test_each_kind_has_its_sentence(text, words):
+def test_each_kind_of_invalid_token_has_its_own_message(text, words):
     with pytest.raises(TokenError, match=words):
         token.decode(text)

@@ -34,7 +34,7 @@ THERE = [
         ("lo", "", "127.0.0.1"),
     ],
 )
-def test_the_choice(wanted, now, chosen):
+def test_address_selection(wanted, now, chosen):
     assert choose(wanted, THERE, now) == chosen
 
 
@@ -46,12 +46,12 @@ def test_the_choice(wanted, now, chosen):
         ("10.0.0.3", r"no address 10\.0\.0\.3: choose one that it has \(2001:db8::1, 10"),
     ],
 )
-def test_no_address_is_told_in_a_sentence(wanted, words):
+def test_a_missing_address_gets_an_error_message(wanted, words):
     with pytest.raises(NoAddress, match=words):
         choose(wanted, THERE)
 
 
-def test_the_family_stays():
+def test_the_address_family_cannot_change():
     with pytest.raises(NoAddress, match=r"eth1 has no address of the family of 10\.0\.0\.1"):
         choose("eth1", THERE, "10.0.0.1")
     with pytest.raises(NoAddress):
@@ -64,7 +64,7 @@ def test_the_kernel_is_asked_for_a_source_address():
         source_address_for([])
 
 
-def test_the_kernel_tells_its_addresses_and_their_changes():
+def test_addresses_and_their_changes_are_read_from_the_kernel():
     found = addresses.assigned()
     assert InterfaceAddress("lo", "127.0.0.1", True, False, 8) in found
     with addresses.watch() as watched, pytest.raises(BlockingIOError):

@@ -19,7 +19,7 @@ def test_the_highest_count_is_no_less_than_all_packets(steps: list[tuple[int, in
         assert max(host.count_of("k") for host in hosts) >= sealed
 
 
-def test_a_restart_loses_none_and_is_written_seldom() -> None:
+def test_the_count_survives_a_restart_and_is_rarely_written() -> None:
     wear, kept, written = KeyUsage({}), {}, 0
     for _ in range(10000):
         wear.add("k", 1, 3)
@@ -32,7 +32,7 @@ def test_a_restart_loses_none_and_is_written_seldom() -> None:
     assert again.to_save(3) is None
 
 
-def test_others_are_told_what_they_do_not_know() -> None:
+def test_only_significant_new_usage_is_broadcast() -> None:
     one, two = KeyUsage({}), KeyUsage({})
     one.add("k", 5, 2)
     assert one.to_broadcast("k") is None

@@ -37,7 +37,7 @@ def test_tags_are_those_that_the_user_gave(facts: Facts, tags: list[str]) -> Non
         (Facts("a", {"appswitch.ports": "80/sctp"}), "takes all, none"),
     ],
 )
-def test_what_is_ambiguous_or_unknown_is_refused(facts: Facts, sentence: str) -> None:
+def test_ambiguous_or_unknown_input_is_refused(facts: Facts, sentence: str) -> None:
     with pytest.raises(Refusal, match=sentence):
         options.decide(facts)
 

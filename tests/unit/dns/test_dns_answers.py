@@ -151,7 +151,7 @@ def test_reverse_of_unknown_addresses() -> None:
 
 
 @pytest.mark.parametrize("name", ["100.in-addr.arpa", "in-addr.arpa", "arpa", "128.100.in-addr.arpa", "d.f.ip6.arpa"])
-def test_what_is_above_or_beside_the_virtual_range_is_forwarded(name: str) -> None:
+def test_names_above_or_beside_the_virtual_range_are_forwarded(name: str) -> None:
     assert ask(query(name, "PTR")) == Forward()
 
 
@@ -181,7 +181,7 @@ def test_a_zones_apex(zone: str) -> None:
     assert [record.rtype for record in reply(query("appswitch", "ANY")).rr] == [dnslib.QTYPE.SOA, dnslib.QTYPE.NS]
 
 
-def test_an_awaited_name_has_its_address_until_somebody_has_the_name() -> None:
+def test_an_awaited_name_resolves_before_it_is_claimed() -> None:
     """`run --wait-for`: the client may look the name up before the service is there."""
     awaiting = WithExpectedNames(NAMES, {"later": "100.64.7.7", "db": "100.64.7.8"})
 
@@ -196,7 +196,7 @@ def test_an_awaited_name_has_its_address_until_somebody_has_the_name() -> None:
 
 
 @pytest.mark.parametrize("qtype", ["A", "AAAA"])
-def test_a_name_above_another_hides_no_name_of_the_host_s(qtype: str) -> None:
+def test_a_parent_name_does_not_hide_a_name_of_the_host(qtype: str) -> None:
     """C libraries ask for `b.appswitch` first. glibc's goes on after any denial, musl's after this one alone."""
     assert reply(query("b.appswitch", qtype)).header.rcode == dnslib.RCODE.NXDOMAIN
     assert ask(query("b", qtype)) == Forward()
@@ -242,7 +242,7 @@ def test_services_of_a_name(name: str, port: int, target: str) -> None:
         ("_http._tcp.nobody.appswitch", dnslib.RCODE.NXDOMAIN, "appswitch."),
     ],
 )
-def test_services_that_a_name_has_not(name: str, rcode: int, zone: str) -> None:
+def test_missing_services_of_a_known_name(name: str, rcode: int, zone: str) -> None:
     answer = reply(query(name, "SRV"))
     assert (answer.header.rcode, answer.rr) == (rcode, [])
     assert str(answer.auth[0].rname) == zone
@@ -253,7 +253,7 @@ def test_services_of_other_names_are_forwarded(name: str) -> None:
     assert ask(query(name, "SRV")) == Forward()
 
 
-def test_what_comes_along_gives_way() -> None:
+def test_additional_records_are_dropped_before_truncating() -> None:
     many = Names({"web": [f"100.64.2.{n}" for n in range(1, 61)]})
     decision = decide(query("_80._tcp.web", "SRV"), many, over_tcp=False)
     assert isinstance(decision, Reply)
@@ -281,7 +281,7 @@ def test_other_operations_are_not_implemented(opcode: int) -> None:
     assert answer.header.opcode == opcode
 
 
-def test_responses_and_scraps_are_dropped() -> None:
+def test_responses_and_fragments_are_dropped() -> None:
     assert isinstance(ask(query("web", qr=1)), Ignore)
     assert isinstance(ask(query("web")[:11]), Ignore)
     assert isinstance(ask(b""), Ignore)
@@ -340,7 +340,7 @@ def test_unknown_edns_options_are_ignored_and_not_sent_back() -> None:
     assert [len(extra.rdata) for extra in answer.ar] == [0]
 
 
-def test_edns_stays_in_a_cut_answer_and_in_an_error() -> None:
+def test_edns_stays_in_a_truncated_answer_and_in_an_error() -> None:
     many = Names({"many": [f"100.64.{n >> 8}.{n & 255}" for n in range(500)]})
     decision = decide(edns("many", 512, flags="do"), many, over_tcp=False)
     assert isinstance(decision, Reply)

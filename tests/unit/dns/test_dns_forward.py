@@ -179,7 +179,7 @@ def test_the_answer_comes_back_under_the_clients_id(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("rcode", [dnslib.RCODE.NXDOMAIN, dnslib.RCODE.SERVFAIL, dnslib.RCODE.REFUSED])
-def test_the_only_servers_word_is_passed_on(bench: Bench, rcode: int) -> None:
+def test_the_only_servers_error_code_is_passed_on(bench: Bench, rcode: int) -> None:
     bench.upstream(coded(rcode))
     bench.start()
     bench.ask(query())
@@ -198,7 +198,7 @@ def test_nxdomain_is_an_answer_and_no_reason_to_ask_another(bench: Bench) -> Non
 
 
 @pytest.mark.parametrize("rcode", [dnslib.RCODE.SERVFAIL, dnslib.RCODE.REFUSED, dnslib.RCODE.NOTIMP])
-def test_a_server_that_cannot_tell_is_followed_by_the_next(bench: Bench, rcode: int) -> None:
+def test_a_server_error_fails_over_to_the_next_server(bench: Bench, rcode: int) -> None:
     bench.upstream(coded(rcode))
     bench.upstream(good)
     bench.start()
@@ -206,7 +206,7 @@ def test_a_server_that_cannot_tell_is_followed_by_the_next(bench: Bench, rcode: 
     assert str(bench.until_answers()[0].rr[0].rdata) == "192.0.2.80"
 
 
-def test_when_no_server_can_tell_the_first_ones_word_counts(bench: Bench) -> None:
+def test_the_first_error_is_returned_when_all_servers_fail(bench: Bench) -> None:
     bench.upstream(coded(dnslib.RCODE.REFUSED))
     bench.upstream(silent)
     bench.start()
@@ -285,7 +285,7 @@ def large(data: bytes) -> list[bytes]:
     return [whole[:1], whole[1:9], whole[9:20000], whole[20000:]]
 
 
-def test_a_cut_answer_is_fetched_whole_for_a_client_on_tcp(bench: Bench) -> None:
+def test_a_truncated_answer_is_fetched_in_full_for_a_tcp_client(bench: Bench) -> None:
     bench.upstream(cut).serve_tcp(large)
     bench.start()
     bench.ask(query(), over_tcp=True)
@@ -293,7 +293,7 @@ def test_a_cut_answer_is_fetched_whole_for_a_client_on_tcp(bench: Bench) -> None
     assert (answer.header.tc, len(answer.rr), answer.header.id) == (0, 2000, 4711)
 
 
-def test_a_cut_answer_is_passed_on_to_a_client_on_udp(bench: Bench) -> None:
+def test_a_truncated_answer_is_passed_on_to_a_udp_client(bench: Bench) -> None:
     bench.upstream(cut)
     bench.start()
     bench.ask(query())
@@ -356,7 +356,7 @@ def test_resolv_conf_is_followed_as_it_changes(bench: Bench, tmp_path: Path) -> 
     assert [address for _, address in bench.forwarder._conf.servers] == [("127.9.9.10", 53), ("127.9.9.11", 53)]
 
 
-def test_other_servers_do_not_answer_for_those_before(bench: Bench, tmp_path: Path) -> None:
+def test_changing_the_servers_invalidates_the_cache(bench: Bench, tmp_path: Path) -> None:
     conf = tmp_path / "resolv.conf"
     conf.write_text("nameserver 127.9.9.9\n")
     upstream = bench.upstream(good)
@@ -379,7 +379,7 @@ def test_an_upstream_over_ipv6(bench: Bench) -> None:
     assert len(bench.until_answers()[0].rr) == 2000
 
 
-def test_a_slow_server_delays_nobody_and_is_heard_in_the_end(bench: Bench) -> None:
+def test_a_slow_server_blocks_no_other_query_and_its_answer_is_used(bench: Bench) -> None:
     slow = bench.upstream(silent)
     bench.start()
     bench.ask(query("slow.test", ident=1))
@@ -403,7 +403,7 @@ def test_use_vc_goes_by_tcp(bench: Bench) -> None:
     assert not upstream.asked
 
 
-def test_what_is_asked_for_a_program_that_ends_is_dropped(bench: Bench) -> None:
+def test_pending_queries_of_an_exited_program_are_dropped(bench: Bench) -> None:
     bench.upstream(silent)
     bench.start()
     bench.ask(query(), owner="web")

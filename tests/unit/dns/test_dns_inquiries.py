@@ -59,7 +59,7 @@ def delivered(effects: list[Effect]) -> list[tuple[object, int]]:
     return [(effect.client, effect.message[3] & 15) for effect in found]
 
 
-def test_every_server_is_asked_as_often_as_the_host_has_it_within_the_time_for_one() -> None:
+def test_the_configured_attempts_are_spread_over_one_timeout() -> None:
     core = TimedInquiries()
     sent = sends(core.ask(query(), "web", "c", False, HOST, 0.0))
     times = [0.0]
@@ -82,7 +82,7 @@ def test_rotate_begins_with_another_server_each_time() -> None:
     assert firsts == ["192.0.2.1", "192.0.2.2"] * 2
 
 
-def test_who_was_silent_is_asked_last_for_a_while() -> None:
+def test_a_silent_server_is_asked_last_for_a_while() -> None:
     core = TimedInquiries()
     core.ask(query(), "web", 1, False, HOST, 0.0)
     now = core.next_due() or 0.0
@@ -118,7 +118,7 @@ def test_clients_that_ask_the_same_share_one_question() -> None:
     ]
 
 
-def test_an_answer_is_kept_for_the_next_who_asks() -> None:
+def test_an_answer_is_cached_for_the_next_client() -> None:
     core = TimedInquiries()
     (first,) = core.ask(query(), "web", "a", False, HOST, 0.0)
     assert isinstance(first, Send)
@@ -131,7 +131,7 @@ def test_an_answer_is_kept_for_the_next_who_asks() -> None:
 
 
 @pytest.mark.parametrize("rcode", [m.SERVFAIL, m.REFUSED])
-def test_errors_and_cut_answers_are_not_kept(rcode: int) -> None:
+def test_errors_and_truncated_answers_are_not_cached(rcode: int) -> None:
     core = TimedInquiries()
     for now, reply in ((0.0, {"rcode": rcode}), (1.0, {"tc": 1, "ttl": 20}), (2.0, {})):
         (first,) = core.ask(query(), "web", "a", False, ONE, now)

@@ -36,7 +36,7 @@ def test_without_either_the_hosts_own_domain_stays() -> None:
     assert "search appswitch" in composed("", "h1")
 
 
-def test_rubbish_is_left_out() -> None:
+def test_invalid_content_is_omitted() -> None:
     assert composed("search\noptions\n\x00\nnameserver") == composed("")
 
 

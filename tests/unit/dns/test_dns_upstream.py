@@ -74,7 +74,7 @@ RAW = query()
         (answered(RAW, a(30))[:2] + b"\x86" + answered(RAW, a(30))[3:], 0),  # cut
     ],
 )
-def test_how_long_an_answer_may_be_kept(message: bytes, lifetime: int) -> None:
+def test_the_cache_lifetime_of_an_answer(message: bytes, lifetime: int) -> None:
     assert read(message).lifetime == lifetime
 
 
@@ -89,7 +89,7 @@ def test_an_answer_is_given_as_each_client_asked() -> None:
     assert answer.message == read(answered(RAW, a(30))).message  # what is kept stays as it came
 
 
-def test_an_answer_is_cut_to_what_each_client_takes() -> None:
+def test_an_answer_is_truncated_to_each_clients_size_limit() -> None:
     raw = query(size=1232, do=1)
     answer = read(answered(raw, *(a(30, address=f"192.0.2.{n}") for n in range(60)), opt=True))
     assert len(answer.message) > 600
@@ -103,7 +103,7 @@ def test_an_answer_is_cut_to_what_each_client_takes() -> None:
         assert (whole.header.tc, len(whole.rr)) == (0, 60)
 
 
-def test_edns_is_between_neighbours() -> None:
+def test_edns_is_hop_by_hop() -> None:
     record = dnslib.DNSRecord.question("host.test")
     record.add_ar(dnslib.EDNS0(udp_len=4096, flags="do", opts=[dnslib.EDNSOption(10, b"8 octets")]))
     record.add_ar(a(1))  # whatever else hangs on
@@ -118,7 +118,7 @@ def test_edns_is_between_neighbours() -> None:
     assert dnslib.DNSRecord.parse(upstream.question(parsed(plain), plain, 1)).ar == []
 
 
-def test_what_makes_questions_one() -> None:
+def test_equivalent_questions_share_a_cache_key() -> None:
     same = [query(), query("HOST.Test"), query(ident=9)]
     assert len({key_of(parsed(raw), raw) for raw in same}) == 1
     others = [
@@ -159,7 +159,7 @@ def kept(size: int = 100, lifetime: int = 30) -> UpstreamAnswer:
     return UpstreamAnswer(bytes(size), (), lifetime)
 
 
-def test_the_cache_forgets_in_time() -> None:
+def test_cache_entries_expire() -> None:
     cache = Cache()
     cache.put("web", kept(lifetime=30), 100.0)
     cache.put("never", kept(lifetime=0), 100.0)
@@ -172,7 +172,7 @@ def test_the_cache_forgets_in_time() -> None:
     assert (len(cache), cache._size) == (0, 0)
 
 
-def test_the_cache_is_bounded_and_keeps_what_is_asked_for() -> None:
+def test_the_cache_is_bounded_and_keeps_entries_in_use() -> None:
     cache = Cache(entries=4, size=3200)
     for number in range(4):
         cache.put(number, kept(), 0.0)
@@ -190,7 +190,7 @@ def test_the_cache_is_bounded_and_keeps_what_is_asked_for() -> None:
     assert (len(cache), cache._size) == (0, 0)
 
 
-def test_an_error_without_a_question_says_only_that() -> None:
+def test_an_error_without_a_question_is_passed_on_and_not_cached() -> None:
     error = struct.pack("!6H", 5, 0x8181, 0, 0, 0, 0)
     answer = read(error)
     assert answer.for_client(parsed(RAW), RAW, False)[:4] == RAW[:2] + b"\x81\x81"

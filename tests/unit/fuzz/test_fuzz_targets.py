@@ -13,7 +13,7 @@ def altered(seed: bytes) -> st.SearchStrategy[bytes]:
 
 
 @pytest.mark.parametrize("name", TARGETS)
-def test_nothing_but_refusals(name: str) -> None:
+def test_fuzz_targets_raise_only_refusals(name: str) -> None:
     @settings(max_examples=60, deadline=None)
     @given(st.binary(max_size=300) | st.sampled_from(seeds(name)).flatmap(altered))
     def check(data: bytes) -> None:

@@ -40,14 +40,14 @@ def test_the_earliest_allowed_claim_has_the_port_with_its_services_instances(kno
     assert [each.host for each in publication.holders(EDGE, known)["443/tcp"]] == ["z", "b"]
 
 
-def test_a_new_claim_comes_last_and_a_new_instance_takes_its_services_place():
+def test_a_new_claim_comes_last_and_a_new_instance_inherits_its_rank():
     known = [wish("shop", 2), wish("loser", 5)]
     assert publication.claim(wish("shop", host="b"), [EDGE], known).stamp == 2
     assert publication.claim(wish("other", at="far"), [], [wish("shop", 2, at="edge")]).stamp == 3
     assert publication.claim(wish("other", proto=UDP), [EDGE], known).stamp == 1
 
 
-def test_before_a_gateway_is_up_only_a_strangers_claim_is_no_clash():
+def test_without_a_gateway_only_another_users_claim_is_no_conflict():
     assert publication.claim(wish("shop"), [], [wish("squat", 1, uid=9)]).stamp == 2
     with pytest.raises(Refusal, match="first:80"):
         publication.claim(wish("shop"), [], [wish("first", 1)])
@@ -128,7 +128,7 @@ def test_another_hosts_damaged_record_does_not_hide_the_good_ones(at, damage):
 @pytest.mark.parametrize(
     "address", ["127.0.0.9", "::1", "0.0.0.0", "169.254.1.1", "fe80::1", "224.0.0.1", "10.1.1.1", "192.0.2.1"]
 )
-def test_where_an_egress_gateway_does_not_lead(tmp_path, address):
+def test_an_egress_gateway_denies_forbidden_destinations(tmp_path, address):
     with closing(Table(str(tmp_path / "table"))) as table:
         table.set_claims(pack("10.1.1.1"), [Claim("web", pack("10.1.1.1"), 0)])
         destinations = EgressPolicy(SimpleNamespace(table=table, deny=lambda *_: "no"), "100.64.0.0/10")
@@ -148,7 +148,7 @@ def test_where_an_egress_gateway_does_not_lead(tmp_path, address):
         (["443"], [""], "--at takes"),
     ],
 )
-def test_wrong_wishes_of_run(expose, at, why):
+def test_invalid_options_of_run_are_refused(expose, at, why):
     with pytest.raises(Refusal, match=why):
         check_request({"name": "shop", "options": {"expose": expose, "at": at}})
 
@@ -177,6 +177,6 @@ def test_settings_of_up(tmp_path):
         ("--gateway nosuch0 --node-interface lo", "no interface nosuch0"),
     ],
 )
-def test_wrong_settings_of_up(tmp_path, words, why):
+def test_invalid_settings_of_up_are_refused(tmp_path, words, why):
     with pytest.raises(SwitchError, match=why):
         startup.with_cluster(*settings(tmp_path, "", *words.split()))

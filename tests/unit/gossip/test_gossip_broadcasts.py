@@ -76,7 +76,7 @@ TestQueue = Queue.TestCase
 TestQueue.settings = settings(max_examples=60, stateful_step_count=40)
 
 
-def test_each_is_sent_as_often_as_the_limit_says() -> None:
+def test_each_broadcast_is_sent_up_to_the_retransmit_limit() -> None:
     queue = Broadcasts(100, 10000)
     for number in range(20):
         queue.add(b"%02d" % number)
@@ -87,7 +87,7 @@ def test_each_is_sent_as_often_as_the_limit_says() -> None:
 
 
 @pytest.mark.parametrize(("members", "times"), [(1, 4), (3, 4), (9, 4), (30, 8), (100, 12), (1000, 16), (10000, 20)])
-def test_news_are_sent_as_often_as_memberlist_sends_them(members: int, times: int) -> None:
+def test_the_retransmit_limit_matches_memberlist(members: int, times: int) -> None:
     assert transmit_limit(4, members) == times
 
 
@@ -115,7 +115,7 @@ def test_the_suspicion_lasts_as_long_as_memberlists(members: int, least: float, 
 
 
 @given(st.integers(1, 100000), st.integers(2, 8), st.lists(st.sampled_from("abcdefgh"), max_size=12))
-def test_the_suspicion_only_ever_gets_shorter_down_to_its_least(members: int, mult: int, sources: list[str]) -> None:
+def test_the_suspicion_timeout_only_shrinks_down_to_its_minimum(members: int, mult: int, sources: list[str]) -> None:
     timings = dataclasses.replace(LAN, suspicion_mult=mult)
     suspicion = Suspicion("a", members, timings, 0.0)
     least = mult * max(1.0, math.log10(members)) * timings.probe_interval

@@ -34,19 +34,19 @@ def test_an_unknown_compression_is_not_expanded() -> None:
         PLAIN.unwrap(b"\x09" + msgpack.packb({"Algo": 1, "Buf": "x"}))
 
 
-def test_what_is_shorter_than_a_seal_is_not_opened() -> None:
+def test_a_packet_shorter_than_the_seal_is_not_decrypted() -> None:
     keys = SealingKeys([bytes(32)])
     for length in range(OVERHEAD):
         with pytest.raises(Refused, match="not an encrypted message"):
             keys.open(keys.seal(b"", b"")[:length], b"")
 
 
-def test_a_message_that_fills_the_room_fills_the_packet() -> None:
+def test_a_message_of_full_capacity_fills_the_packet() -> None:
     for envelope in (PLAIN, Envelope("label", SealingKeys([bytes(32)]), 1400)):
         assert len(envelope.wrap(bytes(envelope.capacity), crc=True)) == 1400
 
 
-def test_a_flag_is_no_number() -> None:
+def test_a_boolean_is_not_accepted_as_a_number() -> None:
     with pytest.raises(Refused, match="neither true nor false"):
         wire.Fields({b"Nack": 1}).flag(b"Nack")
 

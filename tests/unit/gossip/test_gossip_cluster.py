@@ -26,7 +26,7 @@ def test_members_join_through_one_and_all_know_all(size: int) -> None:
         assert {event for _, _, event in host.events} == {MemberEvent.JOINED}
 
 
-def test_all_may_join_at_once_and_through_whomever() -> None:
+def test_members_may_join_concurrently_through_any_member() -> None:
     world = World(3, loss=0.1)
     hosts = [world.add(f"n{number}") for number in range(20)]
     for number, host in enumerate(hosts[1:]):
@@ -62,7 +62,7 @@ def test_many_die_at_once() -> None:
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.05, 0.2])
-def test_nobody_is_taken_for_dead_because_datagrams_are_lost(loss: float) -> None:
+def test_packet_loss_causes_no_false_deaths(loss: float) -> None:
     world = World(7, loss=loss)
     hosts = world.cluster(10)
     world.run(300)
@@ -71,7 +71,7 @@ def test_nobody_is_taken_for_dead_because_datagrams_are_lost(loss: float) -> Non
         assert all(host.counts["gossip_probe_failed"] == 0 for host in hosts)
 
 
-def test_without_help_loss_makes_suspects() -> None:
+def test_without_indirect_probes_packet_loss_causes_suspicions() -> None:
     """Control: what the test above shows is the work of indirect and TCP probes, and then of refutation."""
     alone = replace(LAN, indirect_probes=0, probe_repeat=1e9)
     world = World(7, timings=alone, loss=0.2)
@@ -84,7 +84,7 @@ def test_without_help_loss_makes_suspects() -> None:
     assert sum(host.counts["gossip_refuted"] for host in hosts) > 10
 
 
-def test_two_that_cannot_reach_each_other_hear_through_others() -> None:
+def test_indirect_probes_bridge_a_broken_link() -> None:
     world = World(8)
     hosts = world.cluster(5)
     pair = {hosts[0].address, hosts[1].address}
@@ -93,7 +93,7 @@ def test_two_that_cannot_reach_each_other_hear_through_others() -> None:
     assert all(host.counts["gossip_probe_failed"] == 0 for host in hosts)
 
 
-def test_two_that_cannot_reach_each_other_suspect_each_other_when_nobody_helps() -> None:
+def test_without_indirect_probes_a_broken_link_causes_suspicions() -> None:
     """Control of the test above; the others' refutations still keep them alive."""
     world = World(8, timings=replace(LAN, indirect_probes=0))
     hosts = world.cluster(5)
@@ -128,7 +128,7 @@ def test_a_slow_member_blames_itself() -> None:
     assert accusations(8) * 2 < accusations(1)
 
 
-def test_one_that_leaves_has_left() -> None:
+def test_a_leaving_member_is_marked_as_left() -> None:
     world = World(11)
     hosts = world.cluster(10)
     leaver = hosts[4]
@@ -216,7 +216,7 @@ def test_without_trying_the_failed_again_a_partition_does_not_heal() -> None:
     assert not world.agree(hosts)
 
 
-def test_one_wrongly_accused_says_that_it_lives() -> None:
+def test_a_wrongly_suspected_member_refutes() -> None:
     world = World(16)
     hosts = world.cluster(5)
     accuse(world, hosts)
@@ -226,7 +226,7 @@ def test_one_wrongly_accused_says_that_it_lives() -> None:
     assert hosts[4].core.local.incarnation == 2
 
 
-def test_one_that_cannot_refute_is_dead() -> None:
+def test_a_member_that_cannot_refute_is_declared_dead() -> None:
     """Control of the test above."""
     world = World(16)
     hosts = world.cluster(5)
@@ -243,7 +243,7 @@ def accuse(world: World, hosts: list[Host]) -> None:
     assert hosts[0].states()["n4"] == MemberState.SUSPECT
 
 
-def test_two_of_one_name_do_not_shout_each_other_down() -> None:
+def test_a_name_conflict_causes_no_refutation_storm() -> None:
     """Each claims the name for its address; that is counted, and costs little."""
     world = World(17)
     hosts = world.cluster(4)
@@ -273,7 +273,7 @@ def test_equal_seeds_make_equal_runs() -> None:
     assert trace(18) != trace(19)
 
 
-def test_a_farewell_that_comes_late_still_counts() -> None:
+def test_a_late_leave_message_still_counts() -> None:
     """One host lost it and declared the member dead: it learns better at the next exchange of states."""
     world = World(19)
     hosts = world.cluster(3)

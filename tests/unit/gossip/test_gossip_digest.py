@@ -58,7 +58,7 @@ def many(count: int) -> Known:
 
 
 @given(sets, sets, st.dictionaries(keys, versions | st.none(), max_size=5))
-def test_exactly_what_differs_is_found(
+def test_exactly_the_differences_are_found(
     ours: Known, others: Known, changes: dict[tuple[int, str], bytes | None]
 ) -> None:
     nearly = {key: version for key, version in (ours | changes).items() if version is not None}
@@ -92,7 +92,7 @@ def test_no_difference_costs_one_short_question(count: int) -> None:
     assert octets < 40
 
 
-def test_when_most_differs_no_more_is_asked() -> None:
+def test_the_comparison_stops_when_most_items_differ() -> None:
     theirs = dict.fromkeys(many(20000), b"other")
     comparison, questions, octets = compared(many(20_000), theirs)
     assert comparison.is_too_large
@@ -117,7 +117,7 @@ def test_different_items_have_different_digests(one: tuple[int, str, bytes], oth
     assert Tree(NONCE, [VersionedItem(*one)]).digest("") != Tree(NONCE, [VersionedItem(*other)]).digest("")
 
 
-def test_places_that_clash_are_told_together(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_items_with_colliding_paths_are_sent_together(monkeypatch: pytest.MonkeyPatch) -> None:
     """Somebody may choose many names of one place: the tree ends all the same."""
     monkeypatch.setattr("appswitch.gossip.digest._path", lambda realm, name: "abcdef01")
     ours, theirs = many(3 * MAX_LEAF_ITEMS), many(3 * MAX_LEAF_ITEMS) | {(0, "host3"): b"other"}
@@ -135,7 +135,7 @@ nodes: st.SearchStrategy[NodeAnswer] = st.one_of(
 
 @settings(max_examples=200, deadline=None)
 @given(sets, st.data())
-def test_whatever_is_answered_the_questions_end(ours: Known, data: st.DataObject) -> None:
+def test_the_comparison_ends_for_any_answers(ours: Known, data: st.DataObject) -> None:
     comparison = Comparison(tree(ours))
     for _ in range(DEPTH + 2):
         if comparison.is_too_large or not (question := comparison.question()):
@@ -150,7 +150,7 @@ def test_whatever_is_answered_the_questions_end(ours: Known, data: st.DataObject
     raise AssertionError("it goes on")
 
 
-def test_an_item_stands_once_and_in_its_place() -> None:
+def test_duplicate_or_misplaced_items_are_refused() -> None:
     ours = many(100)
     item = VersionedItem(0, "x", b"")
     for lie in ([item, item], [VersionedItem(0, "host1", b""), VersionedItem(0, "host1", b"1")]):

@@ -65,7 +65,7 @@ def refusal(data: bytes, most: int = MOST, octets: int = OCTETS) -> str | None:
 
 
 @given(said)
-def test_what_is_said_is_understood(one: SyncMessage) -> None:
+def test_sync_messages_round_trip(one: SyncMessage) -> None:
     assert sync_messages.decode(sync_messages.encode(one), MOST, OCTETS) == one
 
 
@@ -121,7 +121,7 @@ def packed(*fields: object) -> bytes:
         b"",
     ],
 )
-def test_lies_that_are_refused(lie: bytes) -> None:
+def test_invalid_messages_are_refused_as_malformed(lie: bytes) -> None:
     assert refusal(lie) == "malformed"
 
 
@@ -234,7 +234,7 @@ views = st.dictionaries(
 
 @settings(deadline=None)
 @given(views, views)
-def test_members_are_as_after_an_exchange_of_whole_states(
+def test_the_member_list_equals_that_of_a_full_state_exchange(
     ours: dict[str, tuple[MemberState, int]], theirs: dict[str, tuple[MemberState, int]]
 ) -> None:
     found = []
@@ -251,7 +251,7 @@ def test_members_are_as_after_an_exchange_of_whole_states(
 
 
 @given(versions, versions)
-def test_each_is_told_the_others_versions_that_differ(ours: dict[str, bytes], theirs: dict[str, bytes]) -> None:
+def test_each_side_receives_the_versions_that_differ(ours: dict[str, bytes], theirs: dict[str, bytes]) -> None:
     a, b = pair(ours, theirs)
     carry_out(a, b, a.core.streams.exchange("b", 1.0))
     assert a.rows.heard == {name: version for name, version in theirs.items() if ours.get(name) != version}
@@ -269,7 +269,7 @@ def test_a_state_is_fetched_if_it_is_later() -> None:
         a.core.streams.fetch("b", {f"h{number}": b"" for number in range(MAX_FETCH + 1)}, 1.0)
 
 
-def test_two_that_know_the_same_say_so_in_few_octets() -> None:
+def test_members_in_sync_exchange_few_octets() -> None:
     a, b = pair()
     many = [(f"h{number}", number, MemberState.ALIVE, 1) for number in range(10, 3000)]
     for member in (a, b):
@@ -299,7 +299,7 @@ def test_whole_states_are_exchanged_when_most_differs() -> None:
     "meta",
     [b"", tags.pack({"role": "peer"}), tags.pack({"exchange": "2"}), b"\xff\xff\xff", b"exchange"],
 )
-def test_whoever_does_not_say_that_it_understands_is_told_whole_states(meta: bytes) -> None:
+def test_a_member_without_digest_support_gets_the_full_state(meta: bytes) -> None:
     a = Member("a", 1)
     a.knows(("b", 2, MemberState.ALIVE, 1), meta=meta)
     for stream in (a.core.streams.exchange("b", 1.0), a.core.streams.fetch("b", {"x": b""}, 1.0)):
@@ -307,7 +307,7 @@ def test_whoever_does_not_say_that_it_understands_is_told_whole_states(meta: byt
         assert isinstance(a.core.streams.reader().feed(stream.data), PushPull)
 
 
-def test_who_has_no_ledger_neither_compares_nor_answers() -> None:
+def test_a_member_without_a_ledger_neither_compares_nor_answers() -> None:
     """As this host in a Serf cluster, where anybody may be a member."""
     a, b = pair()
     a.core.streams._sync = None
@@ -337,7 +337,7 @@ def test_joining_exchanges_whole_states() -> None:
 
 @settings(max_examples=150, deadline=None)
 @given(st.lists(said | st.binary(max_size=40), min_size=1, max_size=8), st.booleans())
-def test_a_member_may_ask_and_answer_whatever_it_likes(words: list[SyncMessage | bytes], fetching: bool) -> None:
+def test_arbitrary_sync_messages_do_no_harm(words: list[SyncMessage | bytes], fetching: bool) -> None:
     a, _ = pair({"x": b"1"})
     before = a.reached().keys() & {"a", "b"}
     stream = a.core.streams.fetch("b", {"x": b"0"}, 1.0) if fetching else a.core.streams.exchange("b", 1.0)

@@ -54,7 +54,9 @@ def test_garbage_changes_nothing(garbage: list[bytes], keys: tuple[bytes, ...], 
     st.lists(st.lists(messages.simple, min_size=1, max_size=6) | messages.push_pulls, max_size=10),
     st.lists(st.floats(0, 20), min_size=10, max_size=10),
 )
-def test_a_member_may_say_whatever_it_likes(said: list[list[Message] | wire.PushPull], waits: list[float]) -> None:
+def test_arbitrary_messages_from_a_member_do_no_harm(
+    said: list[list[Message] | wire.PushPull], waits: list[float]
+) -> None:
     """One that has the key and follows the grammar, and otherwise no rule."""
     counts: Counter[str] = Counter()
     limits = GossipLimits(members=6, queue=10, relays=3)
@@ -113,7 +115,7 @@ def test_strangers_do_not_disturb_a_cluster() -> None:
     assert refused["gossip_foreign_cluster"] > 500
 
 
-def test_old_datagrams_played_again_kill_nobody() -> None:
+def test_replayed_datagrams_cause_no_false_deaths() -> None:
     """A sealed datagram stays valid. What it says of members is old news by its incarnation, or refuted at once."""
     world = World(31)
     hosts = world.cluster(4, keys=(KEY,))
@@ -183,7 +185,7 @@ def test_a_ping_for_another_name_is_not_answered() -> None:
     assert octets is None
 
 
-def test_a_suspect_is_told_with_the_ping() -> None:
+def test_a_ping_to_a_suspect_carries_the_suspicion() -> None:
     """Lifeguard's buddy: it hears of the suspicion from whoever reaches it, though the news are long sent."""
     ours = core(Counter())
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), PORT, b"", bytes([1, 5, 2, 1, 1, 1]))
@@ -202,7 +204,7 @@ def test_a_suspect_is_told_with_the_ping() -> None:
     raise AssertionError("it was never pinged")
 
 
-def test_news_go_to_the_dead_for_a_while() -> None:
+def test_broadcasts_go_to_dead_members_for_a_while() -> None:
     ours = core(Counter())
     alive = wire.Alive(1, "a", bytes([10, 0, 0, 2]), PORT, b"", bytes([1, 5, 2, 1, 1, 1]))
     ours.receive(wire.encode(alive), STRANGER, 0.0)
@@ -235,7 +237,7 @@ def test_the_health_of_a_member_whose_helpers_are_silent_too() -> None:
 
 
 @pytest.mark.parametrize("name", ["", "x" * 256])
-def test_names_that_no_member_can_have(name: str) -> None:
+def test_invalid_member_names(name: str) -> None:
     with pytest.raises(ValueError):
         core(Counter(), name=name)
     with pytest.raises(ValueError):

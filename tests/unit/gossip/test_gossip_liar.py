@@ -44,7 +44,7 @@ def told(rng: random.Random, said: list[Message]) -> bytes:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_liar_is_outlived(seed: int) -> None:
+def test_the_cluster_recovers_from_a_lying_member(seed: int) -> None:
     world, rng = World(100 + seed), random.Random(seed)
     limits = GossipLimits(members=40)
     hosts = world.cluster(5, keys=(KEY,), limits=limits)

@@ -50,7 +50,7 @@ def latencies(world: World, hosts: list[Host], changes: int, spacing: float) -> 
 
 
 @pytest.mark.parametrize(("size", "loss", "limit"), [(5, 0.0, 0.02), (5, 0.05, 0.1), (8, 0.2, 0.3), (50, 0.05, 0.5)])
-def test_news_leave_at_once(size: int, loss: float, limit: float) -> None:
+def test_broadcasts_are_sent_immediately(size: int, loss: float, limit: float) -> None:
     """At the 99th percentile, with 0.2 to 2 ms from member to member."""
     world = World(20, loss=loss)
     found = latencies(world, world.cluster(size), 100, 0.02)
@@ -68,7 +68,7 @@ def test_a_burst_of_changes_shares_datagrams() -> None:
     assert sum(host.sent for host in hosts) - before < 400
 
 
-def test_without_bursts_news_wait_for_the_tick() -> None:
+def test_without_bursts_broadcasts_wait_for_the_tick() -> None:
     """Control."""
     world = World(20, timings=replace(LAN, burst_nodes=0, gossip_nodes=3))
     hosts = world.cluster(5)
@@ -89,7 +89,7 @@ def test_thousands_of_changes_at_once_arrive_and_the_queue_empties() -> None:
     world.until(lambda: not len(hosts[0].core._outbox.broadcasts), "the queue to empty", 300)
 
 
-def test_news_replace_older_news_about_the_same() -> None:
+def test_a_broadcast_replaces_an_older_one_on_the_same_subject() -> None:
     world = World(23)
     hosts = world.cluster(3)
     world.run(5)
@@ -102,7 +102,7 @@ def test_news_replace_older_news_about_the_same() -> None:
     assert {payload for host in hosts[1:] for _, payload in host.messages} == {b"load 49"}
 
 
-def test_alone_nothing_is_kept() -> None:
+def test_a_lone_member_queues_no_broadcasts() -> None:
     world = World(24)
     host = world.add("alone")
     for number in range(100):
@@ -121,7 +121,7 @@ def test_user_state_goes_both_ways_before_it_is_merged() -> None:
     assert (a.merged, b.merged) == ([b"rows of b"], [b"rows of a"])
 
 
-def test_whole_states_are_exchanged_now_and_then() -> None:
+def test_full_states_are_exchanged_periodically() -> None:
     world = World(26)
     hosts = world.cluster(4, meta=b"")  # none says that it can compare
     hosts[0].state = b"rows"

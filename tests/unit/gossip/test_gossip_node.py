@@ -38,7 +38,7 @@ def test_after_joining_both_sides_know_all() -> None:
     run(scene())
 
 
-def test_a_broadcast_reaches_everybody_and_a_message_one() -> None:
+def test_a_broadcast_reaches_all_members_and_a_message_only_one() -> None:
     async def scene() -> None:
         async with started(*(settings(name) for name in "abcd")) as peers:
             for peer in peers[1:]:
@@ -58,7 +58,7 @@ def test_a_broadcast_reaches_everybody_and_a_message_one() -> None:
     run(scene())
 
 
-def test_a_dead_member_is_noticed_and_one_that_leaves_at_once() -> None:
+def test_a_death_is_detected_and_a_leave_is_seen_immediately() -> None:
     async def scene() -> None:
         async with started(*(settings(name) for name in "abc")) as [a, b, c]:
             await b.join([a.where])
@@ -111,7 +111,7 @@ def test_a_cluster_that_is_too_large_is_refused_for_that() -> None:
     run(scene())
 
 
-def test_nobody_there_is_not_a_refusal() -> None:
+def test_an_absent_peer_is_not_reported_as_a_refusal() -> None:
     async def scene() -> None:
         async with started(settings("a"), settings("b")) as [a, b]:
             where = a.where
@@ -158,7 +158,7 @@ def test_a_silent_stream_is_closed() -> None:
     run(scene())
 
 
-def test_a_name_that_lives_elsewhere_is_refused() -> None:
+def test_a_name_in_use_elsewhere_is_refused() -> None:
     async def scene() -> None:
         b2 = settings("b", "127.0.0.2", timings=PATIENT)
         async with started(settings("a", timings=PATIENT), settings("b", timings=PATIENT), b2) as [a, b, other]:

@@ -35,7 +35,7 @@ def test_the_steps_of_a_probe_that_has_no_answer() -> None:
     assert alone.core.health == 3, "three helpers did not say that they had no answer"
 
 
-def test_an_answer_ends_it_and_a_late_one_too() -> None:
+def test_an_ack_ends_the_probe_even_if_late() -> None:
     for wait in (0.01, LAN.probe_timeout + 0.1, LAN.probe_interval - 0.01):
         alone = Alone(5)
         alone.core._health.change(1)
@@ -50,7 +50,7 @@ def test_an_answer_ends_it_and_a_late_one_too() -> None:
         assert all(member.state == MemberState.ALIVE for member in alone.core.members())
 
 
-def test_when_all_helpers_hear_nothing_it_ends() -> None:
+def test_nacks_from_all_helpers_end_the_probe() -> None:
     alone = Alone(5)
     began, ping = alone.begin()
     alone.run(began + 0.45)
@@ -65,7 +65,7 @@ def test_when_all_helpers_hear_nothing_it_ends() -> None:
     assert [message for _, _, message in alone.of(Suspect)] == [Suspect(1, ping.node, "me")] * 3
 
 
-def test_helpers_that_say_nothing_are_asked_again() -> None:
+def test_silent_helpers_are_asked_again() -> None:
     """The request may have been lost, or the answer."""
     alone = Alone(5)
     began, ping = alone.begin()
@@ -80,7 +80,7 @@ def test_helpers_that_say_nothing_are_asked_again() -> None:
     assert list(asked.values()) == pytest.approx([most, most], abs=1.1)
 
 
-def test_asked_again_a_helper_pings_on_and_repeats_its_answer() -> None:
+def test_a_repeated_request_reuses_the_helpers_probe_and_repeats_its_nack() -> None:
     alone = Alone(5)
     ask = IndirectPing(77, "10.0.1.1", PORT, "p1", True)
     alone.hear(ask, 0)
@@ -97,7 +97,7 @@ def test_asked_again_a_helper_pings_on_and_repeats_its_answer() -> None:
     assert len({message.seq for _, to, message in alone.of(Ping) if to == "10.0.1.1"}) == 2  # type: ignore[union-attr]
 
 
-def test_one_that_doubts_itself_waits_to_the_end() -> None:
+def test_an_unhealthy_prober_waits_for_the_full_interval() -> None:
     alone = Alone(5)
     alone.core._health.change(2)
     began, ping = alone.begin()
@@ -121,7 +121,7 @@ def test_old_peers_are_asked_neither_by_tcp_nor_for_nacks() -> None:
     assert alone.core.health == 1
 
 
-def test_a_helper_that_is_late_still_gives_those_whom_it_asks_their_time() -> None:
+def test_a_delayed_prober_still_gives_its_helpers_their_full_timeout() -> None:
     """It stood still from the ping on, for longer than the probe was to last."""
     alone = Alone(5)
     began, ping = alone.begin()
@@ -135,7 +135,7 @@ def test_a_helper_that_is_late_still_gives_those_whom_it_asks_their_time() -> No
 
 
 @pytest.mark.parametrize("timings", [LAN, LOCAL])
-def test_a_probe_for_another(timings: Timings) -> None:
+def test_the_steps_of_an_indirect_probe(timings: Timings) -> None:
     """Pings are repeated; no answer after 80 % of the time-out is told; a late one is passed on all the same."""
     alone = Alone(2, timings)
     alone.hear(IndirectPing(77, "10.0.1.1", PORT, "p1", True), 0)
@@ -152,7 +152,7 @@ def test_a_probe_for_another(timings: Timings) -> None:
     assert len(alone.of(Ack)) == 1
 
 
-def test_a_death_makes_nobody_think_itself_slow() -> None:
+def test_a_death_does_not_worsen_the_probers_health() -> None:
     """The helpers' word comes before the probe is over; with a longer time-out it does not."""
 
     def scores(timings: Timings) -> int:
@@ -166,7 +166,7 @@ def test_a_death_makes_nobody_think_itself_slow() -> None:
     assert scores(replace(LAN, probe_timeout=0.6)) > 0
 
 
-def test_newcomers_come_anywhere_in_the_round() -> None:
+def test_new_members_are_inserted_anywhere_in_the_probe_round() -> None:
     places = set()
     for seed in range(40):
         world = World(seed)
@@ -178,7 +178,7 @@ def test_newcomers_come_anywhere_in_the_round() -> None:
     assert places == set(range(8))
 
 
-def test_each_round_is_in_another_order_and_skips_nobody() -> None:
+def test_each_round_is_reshuffled_and_skips_no_member() -> None:
     alone = Alone(6)
     order: list[str] = []
     while len(order) < 24:
@@ -195,7 +195,7 @@ def test_each_round_is_in_another_order_and_skips_nobody() -> None:
 # Those who are gone
 
 
-def test_the_dead_still_hear_news_for_a_while() -> None:
+def test_dead_members_still_receive_broadcasts_for_a_while() -> None:
     alone = Alone(1)
     alone.hear(Dead(1, "p0", "p1"), 0)
     alone._take(alone.core.broadcast(b"news", alone.now))
@@ -218,7 +218,9 @@ def test_the_dead_still_hear_news_for_a_while() -> None:
         (MemberState.ALIVE, 40.0, 30.0, False),
     ],
 )
-def test_who_may_take_a_name_for_another_address(state: MemberState, wait: float, reclaim: float, taken: bool) -> None:
+def test_when_a_name_can_be_reclaimed_at_another_address(
+    state: MemberState, wait: float, reclaim: float, taken: bool
+) -> None:
     alone = Alone(1, replace(LAN, reclaim_dead=reclaim, probe_interval=1e6, forget_dead=1e9))
     if state != MemberState.ALIVE:
         alone.hear(Dead(1, "p0", "p0" if state == MemberState.LEFT else "p1"), 0)
@@ -240,7 +242,7 @@ def test_whole_states_are_exchanged_as_often_as_the_scale_says(members: int, sca
     assert len(alone.streams) == 4
 
 
-def test_one_suspected_anew_after_it_refuted_has_its_time_anew() -> None:
+def test_a_new_suspicion_after_a_refutation_gets_a_new_timeout() -> None:
     alone = Alone(5)
     alone.core._prober._next_probe_at = 1e9
     alone.hear(Suspect(1, "p0", "p1"), 1)
@@ -254,7 +256,7 @@ def test_one_suspected_anew_after_it_refuted_has_its_time_anew() -> None:
     assert alone.core.member("p0").state == MemberState.ALIVE  # type: ignore[union-attr]
 
 
-def test_news_leave_at_once_after_a_silence_and_then_on_the_tick() -> None:
+def test_broadcasts_are_sent_immediately_when_idle_and_then_on_the_tick() -> None:
     alone = Alone(8)
     alone.core._prober._next_probe_at = 1e9
     alone.run(alone.now + 10)
@@ -269,7 +271,7 @@ def test_news_leave_at_once_after_a_silence_and_then_on_the_tick() -> None:
     assert sent == {"p0": begun, "p1": begun + LAN.gossip_interval, "p2": begun + LAN.gossip_interval}
 
 
-def test_each_is_told_as_often_as_the_limit_says() -> None:
+def test_a_suspicion_is_sent_up_to_the_retransmit_limit() -> None:
     """In a large cluster, where datagrams go to members of whom each is told something else."""
     alone = Alone(40)
     alone.core._prober._next_probe_at = 1e9

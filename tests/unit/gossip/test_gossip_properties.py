@@ -100,7 +100,7 @@ class Storm:
 
 
 @pytest.mark.parametrize("seed", range(8))
-def test_tables_become_equal_and_right(seed: int) -> None:
+def test_tables_converge_to_the_correct_state(seed: int) -> None:
     """Loss, doubling, reordering, partitions, pauses, slow members, other clocks, crashes and restarts."""
     storm = Storm(seed)
     storm.rage(12)
@@ -109,7 +109,7 @@ def test_tables_become_equal_and_right(seed: int) -> None:
 
 @settings(max_examples=10, deadline=None, print_blob=True)
 @given(st.integers(0, 1 << 30))
-def test_tables_become_equal_and_right_for_any_seed(seed: int) -> None:
+def test_tables_converge_to_the_correct_state_for_any_seed(seed: int) -> None:
     storm = Storm(seed)
     storm.rage(4)
     storm.calm()
@@ -121,7 +121,7 @@ def digest(seed: int) -> str:
     return storm.world.digest()
 
 
-def test_a_run_is_repeated_exactly_whatever_hashes_are() -> None:
+def test_a_run_is_reproducible_for_any_hash_seed() -> None:
     found = set()
     for hashes in ("1", "2"):
         script = "from gossip.test_gossip_properties import digest; print(digest(3))"
@@ -138,7 +138,7 @@ def test_a_run_is_repeated_exactly_whatever_hashes_are() -> None:
     assert digest(4) not in found
 
 
-def test_something_that_hangs_on_hashes_would_be_seen() -> None:
+def test_a_dependence_on_hash_order_would_be_detected() -> None:
     """Control: another order of what happens is another digest."""
 
     def told(order: list[str]) -> str:
@@ -177,7 +177,7 @@ def view(core: Core) -> tuple[int, MemberState] | None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.sampled_from(list(KINDS))), min_size=1, max_size=8), st.randoms())
-def test_what_is_said_of_a_member_merges_in_any_order_and_as_often_as_one_likes(
+def test_member_updates_are_commutative_and_idempotent(
     said: list[tuple[int, MemberState]], shuffled: random.Random
 ) -> None:
     """Who speaks of an incarnation knows of its beginning: that is among what is said. Gossip repeats itself."""

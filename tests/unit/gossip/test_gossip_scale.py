@@ -25,7 +25,7 @@ def test_serfs_figures_are_those_that_it_publishes() -> None:
 
 
 @pytest.mark.parametrize("loss", [0.0, 0.1, 0.3])
-def test_a_row_is_known_sooner_than_serf_would_tell_it(loss: float) -> None:
+def test_a_row_spreads_faster_than_with_serf(loss: float) -> None:
     found = columns(play("rows", {"size": 100, "loss": loss, "count": 5, "seed": 1})["times"])
     for part, times in zip(SHARES, found, strict=True):
         assert statistics.fmean(times) <= serf(100, loss, part)
@@ -41,12 +41,12 @@ def octets(size: int, whole: bool) -> float:
     return float(found["datagram_octets"] + found["stream_octets"])
 
 
-def test_octets_are_as_many_in_any_cluster() -> None:
+def test_traffic_does_not_grow_with_the_cluster_size() -> None:
     assert octets(300, whole=False) <= 1.1 * octets(10, whole=False)
     assert octets(300, whole=True) > 2 * octets(10, whole=True), "the digests are what makes it flat"
 
 
-def test_a_newcomer_costs_each_of_many_no_more_than_each_of_few() -> None:
+def test_the_cost_of_a_join_per_member_does_not_grow_with_the_cluster() -> None:
     few, many = (play("joining", {"size": size, "seed": 1}) for size in (10, 300))
     for found in (few, many):
         assert None not in found["times"]

@@ -89,7 +89,7 @@ class Story:
 
 @settings(max_examples=40, deadline=None)
 @given(st.integers(0, 1000), st.sampled_from([0.0, 0.1]), st.lists(steps, max_size=12))
-def test_in_the_end_all_know_the_same(seed: int, loss: float, happens: list[tuple[str, object]]) -> None:
+def test_membership_eventually_converges(seed: int, loss: float, happens: list[tuple[str, object]]) -> None:
     story = Story(seed, loss)
     for step in happens:
         story.do(step)

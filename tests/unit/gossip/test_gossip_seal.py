@@ -11,7 +11,7 @@ keys = st.sampled_from([16, 24, 32]).flatmap(lambda size: st.binary(min_size=siz
 
 
 @given(keys, st.binary(max_size=2000), st.binary(max_size=300))
-def test_what_is_sealed_opens(key: bytes, plain: bytes, context: bytes) -> None:
+def test_a_sealed_message_round_trips(key: bytes, plain: bytes, context: bytes) -> None:
     box = SealingKeys([key]).seal(plain, context)
     assert len(box) == len(plain) + OVERHEAD
     assert SealingKeys([bytes(32), key]).open(box, context) == plain
@@ -38,7 +38,7 @@ def test_the_first_key_seals_and_all_open() -> None:
     assert refusal.value.reason == "wrong_key"
 
 
-def test_the_context_belongs_to_it() -> None:
+def test_opening_with_another_context_is_refused() -> None:
     ring = SealingKeys([bytes(16)])
     with pytest.raises(Refused):
         ring.open(ring.seal(b"x", b"one"), b"other")

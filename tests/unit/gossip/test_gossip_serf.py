@@ -41,7 +41,9 @@ def unfolded(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 
 
 @pytest.mark.parametrize("encrypted", [True, False], ids=["encrypted", "plain"])
-def test_serf_and_we_are_one_cluster(encrypted: bool, tmp_path: Path, agents: list[Agent], unfolded: list[str]) -> None:
+def test_serf_and_appswitch_form_one_cluster(
+    encrypted: bool, tmp_path: Path, agents: list[Agent], unfolded: list[str]
+) -> None:
     keys, options = encryption(encrypted)
 
     async def scene() -> None:

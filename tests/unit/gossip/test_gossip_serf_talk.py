@@ -52,7 +52,7 @@ def answers(found: list[serf.Action]) -> list[dict[str, Any]]:
     return [fields(one.payload) for one in found if isinstance(one, Respond)]
 
 
-def test_it_joins_and_leaves_later_than_all_that_it_knows() -> None:
+def test_join_and_leave_use_a_later_lamport_time_than_any_seen() -> None:
     one = talk()
     first = fields(one.join().payload)
     assert first == {"LTime": 1, "Node": "host"}
@@ -67,7 +67,7 @@ def test_it_joins_and_leaves_later_than_all_that_it_knows() -> None:
     assert fields(gone.payload) == {"LTime": 52, "Node": "host", "Prune": False}
 
 
-def test_it_denies_that_it_left_until_it_does() -> None:
+def test_a_false_leave_is_refuted_until_the_member_really_leaves() -> None:
     one = talk()
     said = pack(LEAVE, LTime=9, Node="host")
     [passed_on, denial] = one.on_message(said, 0.0)
@@ -81,7 +81,7 @@ def test_it_denies_that_it_left_until_it_does() -> None:
     assert one.merge(pack(PUSH_PULL, LTime=30, LeftMembers=["host"])) == []
 
 
-def test_news_are_passed_on_once_and_other_things_never() -> None:
+def test_only_new_broadcasts_are_forwarded() -> None:
     one = talk()
     event = pack(USER_EVENT, LTime=5, Name="deploy", Payload=b"x", CC=False)
     assert one.on_message(event, 0.0) == [Broadcast(event, relay=True)]
@@ -93,7 +93,7 @@ def test_news_are_passed_on_once_and_other_things_never() -> None:
     assert one.on_message(b"\x94of ours", 0.0) == []
 
 
-def test_more_than_it_can_remember_is_not_passed_on() -> None:
+def test_messages_beyond_the_deduplication_capacity_are_not_forwarded() -> None:
     one = talk()
     for number in range(4096):
         assert one.on_message(pack(USER_EVENT, LTime=number, Name="flood"), 0.0)
@@ -103,7 +103,7 @@ def test_more_than_it_can_remember_is_not_passed_on() -> None:
     assert one.on_message(pack(USER_EVENT, LTime=1, Name="later"), 61.0)
 
 
-def test_queries_are_acknowledged_if_they_want_it_and_mean_it() -> None:
+def test_queries_are_acknowledged_and_forwarded_according_to_their_flags() -> None:
     one = talk()
     [passed_on, _] = found = one.on_message(query(), 0.0)
     assert passed_on == Broadcast(query(), relay=True)
@@ -170,7 +170,7 @@ def test_keys_are_changed_as_serf_does() -> None:
     assert "encryption not enabled" in change(talk(), "install", NEW)["message"]
 
 
-def test_answers_are_handed_on_and_nothing_else() -> None:
+def test_only_responses_are_relayed() -> None:
     one, answer = talk(OLD), pack(RESPONSE, LTime=1, ID=2)
     head = pack(RELAY, DestAddr={"IP": HERE["Addr"], "Port": 7946, "Zone": ""})
     assert one.on_message(head + answer, 0.0) == [Respond(ASKER, answer)]
@@ -194,14 +194,14 @@ def test_answers_are_handed_on_and_nothing_else() -> None:
         bytes([PUSH_PULL, 0x81]) + msgpack.packb("LeftMembers"),
     ],
 )
-def test_states_that_are_none(state: bytes) -> None:
+def test_invalid_states_are_refused(state: bytes) -> None:
     with pytest.raises(Refused) as refused:
         talk().merge(state)
     assert "gossip_" + refused.value.reason in COUNTERS
 
 
 @given(st.binary() | st.builds(lambda kind, rest: bytes([kind]) + rest, st.integers(0, 10), st.binary()))
-def test_whatever_comes_is_read_or_refused(data: bytes) -> None:
+def test_any_input_is_parsed_or_refused(data: bytes) -> None:
     one = talk(OLD)
     for read in (one.merge, lambda data: one.on_message(data, 0.0)):
         with contextlib.suppress(Refused):

@@ -13,7 +13,7 @@ TAGS = st.dictionaries(st.text(printable, max_size=10), st.text(printable, max_s
 
 
 @given(TAGS)
-def test_there_and_back(found: dict[str, str]) -> None:
+def test_tags_round_trip(found: dict[str, str]) -> None:
     assert tags.unpack(tags.pack(found)) == found
 
 
@@ -23,7 +23,7 @@ def test_other_meta_has_no_tags(meta: bytes) -> None:
         assert all(key.isprintable() and value.isprintable() for key, value in found.items())
 
 
-def test_what_a_terminal_would_obey_is_no_tag() -> None:
+def test_tags_cannot_contain_terminal_control_characters() -> None:
     assert tags.unpack(b"\xff" + msgpack.packb({"a": "\x1b[2J", "b": "c", "d": 1}, use_bin_type=False)) == {"b": "c"}
 
 

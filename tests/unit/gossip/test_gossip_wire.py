@@ -92,7 +92,7 @@ def compressed(message: bytes) -> bytes:
 
 
 @given(st.binary(max_size=20000))
-def test_what_was_compressed_expands(data: bytes) -> None:
+def test_compression_round_trips(data: bytes) -> None:
     assert lzw.expand(messages.compress(data), len(data)) == data
 
 
@@ -184,7 +184,7 @@ def test_mapped_addresses_are_ipv4_and_keep_their_spelling() -> None:
         b"\xf4\x01a",
     ],
 )
-def test_what_no_message_looks_like_is_malformed(body: bytes) -> None:
+def test_invalid_messages_are_malformed(body: bytes) -> None:
     with pytest.raises(Refused) as refusal:
         wire.decode(body)
     assert refusal.value.reason == "malformed"
@@ -213,7 +213,7 @@ def test_datagrams_are_refused_by_reason(change: "object", reason: str) -> None:
     assert "gossip_" + reason in COUNTERS
 
 
-def test_a_label_is_bound_to_what_is_sealed_under_it() -> None:
+def test_sealed_data_is_bound_to_its_label() -> None:
     """Else whoever has an old packet of another cluster with the same key could replay it here."""
     sealed = Envelope("c1", KEYS, 1400).wrap(b"\x08hello")
     with pytest.raises(Refused) as refusal:

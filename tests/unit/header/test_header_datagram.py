@@ -29,12 +29,12 @@ ports = st.integers(0, 65535)
         payload=st.binary(max_size=2000),
     )
 )
-def test_what_was_sent_comes_out(sent: Datagram) -> None:
+def test_a_datagram_round_trips(sent: Datagram) -> None:
     assert verify(encode(sent, RING), RING, LIFE, Windows()) == sent
 
 
 @given(st.data())
-def test_one_bit_changed_and_it_is_nobodys(data: st.DataObject) -> None:
+def test_a_datagram_with_one_changed_bit_is_refused(data: st.DataObject) -> None:
     made = bytearray(encode(GOOD, RING))
     bit = data.draw(st.integers(0, 8 * len(made) - 1))
     made[bit // 8] ^= 1 << bit % 8
@@ -43,19 +43,19 @@ def test_one_bit_changed_and_it_is_nobodys(data: st.DataObject) -> None:
 
 
 @given(st.integers(0, 400))
-def test_cut_anywhere_it_is_nobodys(length: int) -> None:
+def test_a_truncated_datagram_is_refused(length: int) -> None:
     made = encode(GOOD, RING)
     with pytest.raises((Unauthenticated, MalformedHeader)):
         verify(made[: min(length, len(made) - 1)], RING, LIFE, Windows())
 
 
 @given(st.binary(max_size=300))
-def test_whatever_comes_it_is_refused_by_name(data: bytes) -> None:
+def test_arbitrary_input_is_refused_with_a_specific_error(data: bytes) -> None:
     with pytest.raises(HeaderRefused):
         verify(data, RING, LIFE, Windows())
 
 
-def test_only_once_and_only_in_this_life() -> None:
+def test_replayed_stale_and_wrongly_keyed_datagrams_are_refused() -> None:
     windows = Windows()
     made = encode(GOOD, RING)
     verify(made, RING, LIFE, windows)
@@ -69,6 +69,6 @@ def test_only_once_and_only_in_this_life() -> None:
     assert verify(made, KeyRing([b"n" * 32, b"k" * 32]), LIFE, Windows()) == GOOD
 
 
-def test_each_life_has_its_own_numbers() -> None:
+def test_each_incarnation_has_its_own_counter() -> None:
     sender = DatagramCounters(lambda count: b"r" * count)
     assert [sender.next(b"one"), sender.next(b"one"), sender.next(b"two"), sender.next(b"one")] == [1, 2, 1, 3]

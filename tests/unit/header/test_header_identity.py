@@ -61,7 +61,7 @@ def written(service=None, ring=RING, client=CLIENT, server=None, port=80, tags=T
 
 
 @given(HEADERS)
-def test_what_is_written_is_read(header):
+def test_a_header_round_trips(header):
     assert verify(encode(header, RING), RING, row_for(header), Windows()) == header
 
 
@@ -118,7 +118,7 @@ def signed(*fields, last=0xE2):
 PROOF = connection._PROOF_VALUE.pack(row().instance, row().epoch, b"s" * 8, 1, RING.first.id)
 
 
-def test_fields_of_others_are_ignored():
+def test_foreign_fields_are_ignored():
     data = signed((0x03, bytes(4)), (0xE0, PROOF), (0x02, b"host"), (0xE1, b"group=1"), (0xEF, b""))
     assert verify(data, RING, row(), Windows()).tags == (("group", "1"),)
 
@@ -140,7 +140,7 @@ def test_fields_of_others_are_ignored():
         proxy2.encode(CLIENT, 1, pack("100.64.1.1"), 80, b""),
     ],
 )
-def test_what_is_composed_otherwise_is_malformed(data):
+def test_a_wrongly_structured_header_is_malformed(data):
     with pytest.raises(MalformedHeader):
         verify(data, RING, row(), Windows())
 
@@ -148,7 +148,7 @@ def test_what_is_composed_otherwise_is_malformed(data):
 # keys -----------------------------------------------------------------------------------------------------
 
 
-def test_any_key_of_the_ring_is_read_and_the_first_is_written_with():
+def test_any_key_of_the_ring_verifies_and_the_first_signs():
     both = KeyRing([OTHER_KEY, KEY])
     verify(written(), both, row(), Windows())
     verify(written(ring=both), KeyRing([OTHER_KEY]), row(), Windows())
@@ -165,7 +165,7 @@ def test_keys_that_share_an_id_are_all_tried():
 
 
 @pytest.mark.parametrize("keys", [[], [b"short"], [KEY, b""]])
-def test_a_ring_has_keys_that_are_ones(keys):
+def test_a_ring_requires_valid_keys(keys):
     with pytest.raises(ValueError, match="32 bytes"):
         KeyRing(keys)
 
@@ -204,7 +204,7 @@ def test_an_earlier_epoch_is_stale():
         verify(written(row(epoch=b"E" * 8)), RING, row(), Windows())
 
 
-def test_the_second_time_is_a_replay():
+def test_a_repeated_header_is_a_replay():
     data, windows = written(), Windows()
     verify(data, RING, row(), windows)
     for _ in range(2):
@@ -212,7 +212,7 @@ def test_the_second_time_is_a_replay():
             verify(data, RING, row(), windows)
 
 
-def test_what_is_refused_for_another_reason_is_not_entered():
+def test_a_refused_header_does_not_enter_the_replay_window():
     service, windows, sender = row(), Windows(), Sender(os.urandom)
     data = sender.write(RING, service, CLIENT, 1, service.vip, 80, TAGS)
     for bad in (data[:-1] + bytes([data[-1] ^ 1]), data[:-1]):
@@ -230,7 +230,7 @@ def test_headers_that_overtake_each_other_are_all_accepted():
     assert {verify(data, RING, service, windows).counter for data in sent} == set(range(1, SIZE + 1))
 
 
-def test_a_sender_that_forgets_takes_another_name(monkeypatch):
+def test_a_sender_that_evicts_counters_causes_no_false_replays(monkeypatch):
     monkeypatch.setattr(connection, "_MAX_EPOCHS", 3)
     sender, services = Sender(os.urandom), [row(epoch=bytes([n]) * 8) for n in range(10)]
     windows = [Windows() for _ in services]

@@ -40,7 +40,7 @@ class Joining(Reassembler):
 
 
 @given(st.data())
-def test_whole_again_in_any_order_but_not_without_one_of_them(data: st.DataObject) -> None:
+def test_parts_are_reassembled_in_any_order_only_when_both_arrive(data: st.DataObject) -> None:
     payloads = data.draw(st.lists(st.binary(max_size=50), max_size=20))
     kinds = st.sampled_from((datagram.DATA, datagram.ANSWER))
     whole = [made(2 * n + 1, payload, kind=data.draw(kinds)) for n, payload in enumerate(payloads)]
@@ -60,9 +60,7 @@ def test_whole_again_in_any_order_but_not_without_one_of_them(data: st.DataObjec
     st.lists(st.tuples(st.sampled_from((FIRST, REST)), st.integers(1, 12), st.sampled_from((b"one", b"two")))),
     st.lists(st.floats(0, 1), min_size=1),
 )
-def test_whatever_comes_little_is_kept_and_all_is_accounted_for(
-    pieces: list[tuple[int, int, bytes]], steps: list[float]
-) -> None:
+def test_any_sequence_of_parts_is_joined_or_expires(pieces: list[tuple[int, int, bytes]], steps: list[float]) -> None:
     joining, joined = Joining(), 0
     for n, (kind, counter, sender) in enumerate(pieces):
         joining.clock.advance(steps[n % len(steps)])
@@ -75,7 +73,7 @@ def test_whatever_comes_little_is_kept_and_all_is_accounted_for(
     assert 2 * joined + joining.lost <= len(pieces)
 
 
-def test_no_more_than_so_many_wait_and_none_for_long() -> None:
+def test_pending_parts_are_limited_in_number_and_age() -> None:
     joining = Joining()
     for n in range(MAX_WAITING + 5):
         assert joining.join(split(made(2 * n + 1, b"abcd"), 2 * n + 2)[0]) is None
@@ -88,7 +86,7 @@ def test_no_more_than_so_many_wait_and_none_for_long() -> None:
 
 
 @pytest.mark.parametrize("tags", [(), LONGEST_TAGS])
-def test_what_has_room_goes_whole_and_of_others_each_part_has(tags: tuple[tuple[str, str], ...]) -> None:
+def test_only_oversized_datagrams_are_split_and_each_part_fits(tags: tuple[tuple[str, str], ...]) -> None:
     most = MAX_SIZE - HEADER_SIZE - len(tags_text(tags))
     largest = made(1, bytes(most), tags=tags)
     assert fits_one_packet(largest)
@@ -109,6 +107,6 @@ def test_nothing_else_has_parts(kind: int) -> None:
         verify(encode(made(1, b"", kind=kind), RING), RING, LIFE, Windows())
 
 
-def test_who_knows_of_no_parts_refuses_them() -> None:
+def test_a_version_without_parts_refuses_them() -> None:
     """Version 1 as it was took kinds up to TELL, and called all others malformed."""
     assert all(part.kind > datagram.TELL for part in split(made(1, b"abcd"), 2))

@@ -20,7 +20,7 @@ def encoded(pair, ports, fields):
 
 
 @given(PAIRS, st.tuples(PORT, PORT), FIELDS, st.binary(max_size=50))
-def test_what_is_written_is_read_and_the_rest_is_the_stream_s(pair, ports, fields, after):
+def test_a_header_round_trips_and_leaves_the_rest_of_the_stream(pair, ports, fields, after):
     data = encoded(pair, ports, fields)
     assert proxy2.size(data + after) == len(data)
     assert proxy2.decode(data + after) == (pair[0], ports[0], pair[1], ports[1], fields)
@@ -28,7 +28,7 @@ def test_what_is_written_is_read_and_the_rest_is_the_stream_s(pair, ports, field
 
 
 @given(PAIRS, st.tuples(PORT, PORT), FIELDS, st.data())
-def test_every_beginning_asks_for_more(pair, ports, fields, data):
+def test_every_prefix_asks_for_more(pair, ports, fields, data):
     whole = encoded(pair, ports, fields)
     cut = data.draw(st.integers(0, len(whole) - 1))
     with pytest.raises(Truncated) as refused:
@@ -49,7 +49,7 @@ def test_garbage_is_refused_and_nothing_else(data):
 
 
 @pytest.mark.parametrize("data", [b"G", b"GET / HTTP/1.1\r\n\r\n", b"PROXY TCP4 1.1.1.1 2.2.2.2 1 2\r\n", bytes(16)])
-def test_other_protocols_are_told_at_their_first_byte(data):
+def test_other_protocols_are_detected_at_their_first_byte(data):
     for length in range(1, len(data) + 1):
         with pytest.raises(Missing):
             proxy2.size(data[:length])
@@ -88,7 +88,7 @@ def test_a_field_ends_within_the_header():
         proxy2.decode(data + b"e")
 
 
-def test_no_header_makes_the_reader_hold_much():
+def test_the_readers_buffer_is_bounded():
     most = proxy2.MAX_SIZE - 16
     with pytest.raises(Truncated):
         proxy2.size(proxy2.SIGNATURE + b"\x21\x11\0")

@@ -24,7 +24,7 @@ def test_each_counter_is_taken_once_and_never_when_too_old(steps):
             top = max(top, counter)
 
 
-def test_the_width_to_the_bit():
+def test_the_window_size_is_exact():
     windows = Window()
     assert windows.add(SIZE + 1)
     assert windows.add(2)
@@ -35,7 +35,7 @@ def test_the_width_to_the_bit():
     assert windows.add(3)
 
 
-def test_what_was_seen_is_known_to_whoever_has_the_memory_next():
+def test_seen_counters_survive_in_shared_memory():
     """Also when its process was killed in the middle of a change: then a fresh counter may be refused."""
     memory = memoryview(bytearray(window.MEMORY_SIZE))
     before = Windows(memory)

@@ -39,7 +39,7 @@ def picks(rows: list[Service], turns: int, **more: Any) -> list[int]:
 
 
 @given(st.lists(st.tuples(st.sampled_from(STATES), st.sampled_from(["", "b"]))), st.sampled_from(balance.METHODS))
-def test_who_is_tried(kinds: list[tuple[str, str]], method: str) -> None:
+def test_instances_are_selected_and_ordered_by_state(kinds: list[tuple[str, str]], method: str) -> None:
     rows = [row(number, state=state, host=host, balance=method) for number, (state, host) in enumerate(kinds)]
     ordered = balance.order(rows, 7, Random(1), connections=lambda one: one.instance % 3)
     tried = STATES[:3] if any(state in STATES[:3] for state, _ in kinds) else STATES[3:5]
@@ -58,7 +58,7 @@ def test_large_weights_take_turns() -> None:
 
 
 @pytest.mark.parametrize("method", ["random", "hash"])
-def test_chance_follows_weights(method: str) -> None:
+def test_random_choice_follows_weights(method: str) -> None:
     assert 700 < sum(picks([row(0, balance=method), row(1, weight=3)], 1000)) < 800
 
 
@@ -69,7 +69,7 @@ def test_hash_is_the_same_on_all_hosts_and_moves_few_clients() -> None:
     assert {old for old, new in zip(before, picks(rows[1:], 200), strict=True) if old != new} == {0}
 
 
-def test_the_share_of_one_that_failed_goes_to_all_others() -> None:
+def test_a_failed_instances_share_is_spread_over_all_others() -> None:
     rows = [row(number, host="b") for number in range(3)]
     assert Counter(picks(rows, 6, silent={balance.endpoint(rows[0])})) == {1: 3, 2: 3}
 
@@ -105,7 +105,7 @@ def test_thresholds() -> None:
         ([(0, 0), (0, 0), (0, 0), (0, 0), (1, 0)], "up up up up up"),
     ],
 )
-def test_a_queue_second_by_second(samples: list[tuple[int, int]], states: str) -> None:
+def test_the_accept_queue_state_follows_its_samples(samples: list[tuple[int, int]], states: str) -> None:
     queue = AcceptQueue()
     assert [(queue := queue.after(*sample, now)).state for now, sample in enumerate(samples)] == states.split()
 

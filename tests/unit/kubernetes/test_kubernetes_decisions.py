@@ -127,7 +127,7 @@ def test_any_label_becomes_a_valid_tag() -> None:
     assert {"k8s.label.app.kubernetes.io_name=web", "k8s.label.canary=-", "k8s.serviceaccount=app"} < set(found.tags)
 
 
-def test_generated_labels_are_the_first_to_go_when_room_is_short_and_that_is_reported() -> None:
+def test_generated_labels_are_dropped_first_at_the_limit_and_reported() -> None:
     assert pod({"pod-template-hash": "x"}).omitted == ()
     labels = {"pod-template-hash": "x" * 63} | {f"a-rather-long-key-{number}": "x" * 63 for number in range(8)}
     assert pod(labels).omitted == ("pod-template-hash",)

@@ -49,7 +49,7 @@ def test_no_tag_has_a_control_character() -> None:
         identity.check_tags(["tier=a\ab"])
 
 
-def test_addresses_with_another_meaning_are_no_virtual_ones() -> None:
+def test_special_purpose_addresses_cannot_be_virtual_ips() -> None:
     for text in ("fe80::1", "febf::1", unpack(identity.ULA.ljust(16, b"\1"))):
         with pytest.raises(Refusal, match="cannot be a virtual IP"):
             identity.check_address(text)
@@ -63,7 +63,7 @@ def join(name: str | None, *claims: Claim) -> Identity:
     return virtual_ip.assign(name=name, ip=VIP, tags=(), uid=1000, live={VIP: claims}, network=network, seed=b"")
 
 
-def test_a_user_joins_roots_program_beside_his_own_but_no_other_users() -> None:
+def test_a_user_may_share_a_name_with_root_but_not_with_another_user() -> None:
     own = Claim("web", VIP, 1000)
     assert join("web", own, Claim("web", VIP, 0)).vip == VIP
     with pytest.raises(Refusal, match="of user 1001"):

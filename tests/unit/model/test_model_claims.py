@@ -30,7 +30,7 @@ def claim(name, uid=1000, stamp=1, host="h1", **more):
 
 
 @given(CLAIMS, st.randoms())
-def test_every_host_settles_alike_in_whatever_order_it_learns(claims, random):
+def test_claims_settle_the_same_in_any_order(claims, random):
     settled = settle(claims)
     shuffled = list(claims)
     random.shuffle(shuffled)
@@ -40,7 +40,7 @@ def test_every_host_settles_alike_in_whatever_order_it_learns(claims, random):
 
 
 @given(CLAIMS)
-def test_no_user_is_admitted_to_another_s_and_no_two_derived_names_to_one_address(claims):
+def test_an_address_admits_one_user_and_one_derived_name(claims):
     admitted = settle(claims).admitted
     users = {claim.uid for claim in admitted if not claim.open} - {0}
     assert len(users - {admitted[0].uid if admitted else None}) == 0
@@ -48,7 +48,7 @@ def test_no_user_is_admitted_to_another_s_and_no_two_derived_names_to_one_addres
 
 
 @given(CLAIMS)
-def test_one_host_alone_as_it_admits_them_one_after_the_other_is_never_barred(claims):
+def test_claims_admitted_in_turn_by_one_host_are_never_barred(claims):
     lived = []
     for stamp, one in enumerate(claims):
         one = replace(one, stamp=stamp, host="h1")
@@ -63,12 +63,12 @@ def test_the_earliest_owner_holds_the_address_and_root_may_join():
     assert settle([other, root]).admitted == [other, root]  # the first has ended
 
 
-def test_of_claims_made_in_ignorance_of_each_other_the_host_s_name_decides():
+def test_the_host_name_breaks_ties_between_concurrent_claims():
     one, two = claim("web", 1000, 4, "h1"), claim("web", 1001, 4, "h2")
     assert settle([two, one]) == ([one], [two])
 
 
-def test_of_two_names_made_into_one_address_the_earlier_keeps_it():
+def test_the_earlier_of_two_colliding_names_keeps_the_address():
     one, two = claim("a", derived=True, stamp=1, host="h2"), claim("b", derived=True, stamp=2)
     assert settle([two, one]) == ([one], [two])
     again = claim("a", derived=True, stamp=3, host="h3")

@@ -74,7 +74,7 @@ def test_loopback_and_the_wildcard_mean_the_program_s_own_address():
     assert isinstance(resolve(who(WEB), LOOPBACK4, 81, [], Access()), Refuse)
 
 
-def test_a_loopback_listener_is_its_own_address_s_alone():
+def test_a_loopback_listener_is_reached_only_from_its_own_virtual_ip():
     hidden = row(bound=LOOPBACK4)
     assert isinstance(resolve(who(WEB), LOOPBACK4, 80, [hidden], Access()), Reach)
     assert isinstance(resolve(who(), WEB, 80, [hidden], Access()), Refuse)
@@ -90,12 +90,12 @@ def test_families_meet_only_where_bind_lets_them():
 
 
 @pytest.mark.parametrize("key", ["Group", "GROUP", "gruop", "grup", "groups", "grpup", "Grroup"])
-def test_a_key_that_is_nearly_group_is_a_slip(key):
+def test_a_key_similar_to_group_is_a_typo(key):
     assert groups.is_group_typo(key)
 
 
 @pytest.mark.parametrize("key", ["group", "group1", "group-a", "zone", "grope", "user", "grp", "regroup", "g"])
-def test_a_key_of_its_own_is_none(key):
+def test_an_unrelated_key_is_not_a_typo(key):
     assert not groups.is_group_typo(key)
 
 
@@ -111,7 +111,7 @@ def test_policy_leaves_out_instances_and_denies_when_none_is_left():
     assert isinstance(own, Deny), "the rule holds inside one virtual IP too"
 
 
-def test_of_one_program_the_nearest_listener_and_of_others_theirs():
+def test_each_program_contributes_its_most_specific_listener():
     rows = [row(1), row(2, bound=WEB), row(3, bound=ANY, dual=True), row(4, program=2), row(5, program=2, host="b")]
     found = resolve(who(), WEB, 80, rows, Access())
     assert [r.instance for r in found.instances] == [2, 4, 5]
@@ -119,7 +119,7 @@ def test_of_one_program_the_nearest_listener_and_of_others_theirs():
     assert [r.instance for r in found.instances] == [1, 5]
 
 
-def test_an_instance_that_drains_gets_nothing_new():
+def test_a_draining_instance_gets_no_new_connections():
     assert isinstance(resolve(who(), WEB, 80, [row(state="draining")], Access()), Refuse)
 
 
@@ -130,7 +130,7 @@ def test_every_instance_is_tried_once(count, turn, method, seed):
     assert sorted(r.instance for r in ordered) == list(range(count))
 
 
-def test_round_robin_takes_turns_and_the_first_instance_s_word_rules():
+def test_round_robin_rotates_and_the_oldest_instance_sets_the_method():
     rows = [row(2, balance=balance.RANDOM), row(1, since=0.5)]
     assert balance.method(rows) == balance.ROUND_ROBIN
     firsts = [balance.order(rows, turn, Random(1))[0].instance for turn in range(4)]
@@ -155,7 +155,7 @@ def test_hosts_that_did_not_answer_lately_are_tried_last():
         assert [r.instance for r in ordered[:2]] == [4, 2]
 
 
-def test_what_comes_from_another_host_reaches_no_program_without_an_identity():
+def test_remote_clients_cannot_reach_a_program_without_an_identity():
     assert arrives(row(), CLIENT, WEB, 80)
     assert not arrives(row(alone=True), CLIENT, WEB, 80)
     assert arrives(row(alone=True), WEB, WEB, 80), "one of the same virtual IP"

@@ -16,10 +16,10 @@ VALUES = st.recursive(
 
 
 @given(VALUES)
-def test_it_is_what_the_json_module_writes(value: Any) -> None:
+def test_output_equals_that_of_the_json_module(value: Any) -> None:
     assert indented(value) == json.dumps(value, indent=2)
 
 
 @pytest.mark.parametrize("value", [(), (1, "a"), [()], {"a": (1, [2])}, float("inf"), 1 << 70, "\ud800\n\x7f"])
-def test_what_is_rare_is_left_to_it(value: Any) -> None:
+def test_rare_values_fall_back_to_the_json_module(value: Any) -> None:
     assert json.loads(indented(value)) == json.loads(json.dumps(value))

@@ -42,7 +42,7 @@ ROW = Service(
         ("[::ffff:10.0.0.1]:8080:80", Exposure("10.0.0.1", 8080, 80)),
     ],
 )
-def test_what_is_asked_for(text: str, exposure: Exposure) -> None:
+def test_valid_exposures_are_parsed(text: str, exposure: Exposure) -> None:
     assert parse(text) == exposure
 
 
@@ -52,7 +52,7 @@ def test_what_is_asked_for(text: str, exposure: Exposure) -> None:
     + ["10.0.0.1:80", "10.0.0.1.5:8080:80", "localhost:8080:80", "::1:8080:80", "[::1]:80", "[::1]8080:80"]
     + ["[::1:8080:80", "[10.0.0.1]:8080:80", "[]:8080:80", "[fe80::1%eth0]:8080:80"],
 )
-def test_what_cannot_be_read_is_refused_in_words(text: str) -> None:
+def test_an_invalid_exposure_gets_an_error_message(text: str) -> None:
     with pytest.raises(Refusal, match="--expose"):
         parse(text)
 
@@ -87,7 +87,7 @@ def test_no_address_means_all_of_both_families() -> None:
         ("::", "10.0.0.1", False),
     ],
 )
-def test_places_that_cannot_both_be_had(one: str, other: str, clash: bool) -> None:
+def test_overlapping_endpoints_conflict(one: str, other: str, clash: bool) -> None:
     first, second = PublishedSocket(one, 8080, 80), PublishedSocket(other, 8080, 81)
     assert first.overlaps(second) == second.overlaps(first) == clash
     assert not first.overlaps(second._replace(host_port=8081))
@@ -108,13 +108,13 @@ def test_places_that_cannot_both_be_had(one: str, other: str, clash: bool) -> No
         (replace(ROW, port=81), ""),
     ],
 )
-def test_which_listener_a_place_is_for(row: Service, families: str) -> None:
+def test_endpoints_match_listeners_by_family(row: Service, families: str) -> None:
     four, six = Exposure("", 8080, 80).places()
     assert four.is_for(row) == ("4" in families)
     assert six.is_for(row) == ("6" in families)
 
 
-def test_a_published_port_at_which_nothing_can_answer_is_told_with_what_the_program_does_instead() -> None:
+def test_the_warning_for_an_unserved_port_says_where_the_program_listens() -> None:
     web = [parse("8098:81")]
     there = "nothing answers at port 8098 of the host, published for its port 81: {}"
     assert unserved_port_warning(web, []) == there.format("it has no listener")

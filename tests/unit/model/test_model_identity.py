@@ -43,7 +43,7 @@ def colliding_names(network):
     raise AssertionError("no collision in a range this small")
 
 
-def test_of_two_colliding_names_the_first_to_live_keeps_the_address():
+def test_the_first_of_two_colliding_names_keeps_the_address():
     network = virtual_ip.check_range("10.0.0.0/22")
     first, second = colliding_names(network)
     one = assign(name=first, network=network)
@@ -92,7 +92,7 @@ def test_a_source_has_the_family_of_the_peer(peer):
 
 
 @pytest.mark.parametrize("name", ["", "a b", "-a", "a-", "a..b", "x" * 64, "localhost", "1.2.3.4", "appswitch", "é"])
-def test_what_cannot_be_a_name(name):
+def test_invalid_names_are_refused(name):
     with pytest.raises(Refusal):
         identity.check_name(name)
 
@@ -104,7 +104,7 @@ def test_names_are_stored_in_one_form():
 @pytest.mark.parametrize(
     "text", ["0.0.0.0", "127.0.0.1", "::1", "::", "224.0.0.1", "255.255.255.255", "ff02::1", "x", ""]
 )
-def test_what_cannot_be_a_virtual_ip(text):
+def test_invalid_virtual_ips_are_refused(text):
     with pytest.raises(Refusal):
         identity.check_address(text)
 
@@ -117,7 +117,7 @@ def test_addresses_survive_packing(ip):
 
 
 @pytest.mark.parametrize("text", ["x", "=1", "a=", "a b=1", "a=1,2", "a=" + "x" * 300])
-def test_what_cannot_be_a_tag(text):
+def test_invalid_tags_are_refused(text):
     with pytest.raises(Refusal):
         identity.check_tags([text])
 
@@ -131,6 +131,6 @@ def test_a_tag_may_have_several_values():
 
 
 @pytest.mark.parametrize("text", ["10.0.0.0/23", "10.0.0.1/8", "::/8", "x"])
-def test_what_cannot_be_a_range(text):
+def test_invalid_ranges_are_refused(text):
     with pytest.raises(Refusal):
         virtual_ip.check_range(text)

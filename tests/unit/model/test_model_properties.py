@@ -102,7 +102,7 @@ ANY_TEXT = st.text(max_size=30) | st.from_regex(r"[A-Za-z0-9_.-]{1,30}", fullmat
 
 
 @given(ANY_TEXT)
-def test_a_checked_name_is_checked_already_and_is_a_dns_name(text: str) -> None:
+def test_check_name_is_idempotent_and_returns_a_dns_name(text: str) -> None:
     try:
         name = identity.check_name(text)
     except Refusal:
@@ -114,7 +114,7 @@ def test_a_checked_name_is_checked_already_and_is_a_dns_name(text: str) -> None:
 
 
 @given(ANY_TEXT)
-def test_checks_refuse_in_words_or_give_a_value(text: str) -> None:
+def test_checks_return_a_value_or_an_error_message(text: str) -> None:
     for check in (identity.check_address, virtual_ip.check_range, lambda one: identity.check_tags([one])):
         try:
             said: object = check(text)
@@ -140,7 +140,7 @@ VIPS = (V4 | V6).filter(lambda a: not address.is_loopback(a) and not address.is_
 
 
 @given(VIPS, VIPS)
-def test_what_a_peer_is_shown_has_its_family_and_leads_back(vip: bytes, peer: bytes) -> None:
+def test_the_source_address_has_the_peers_family_and_routes_back(vip: bytes, peer: bytes) -> None:
     who = Identity("x", vip, (), 0)
     shown = who.source_for(peer)
     assert address.is_v4(shown) == address.is_v4(peer)
@@ -179,7 +179,7 @@ def rows(draw: st.DrawFn, vip: bytes) -> Service:
 
 
 @given(st.data())
-def test_only_what_may_be_reached_is_reached(data: st.DataObject) -> None:
+def test_only_permitted_instances_are_reached(data: st.DataObject) -> None:
     vip = data.draw(VIPS)
     client = Identity("c", data.draw(st.sampled_from([vip]) | VIPS), data.draw(TAGS), 0)
     own = client.vip == vip
@@ -190,7 +190,7 @@ def test_only_what_may_be_reached_is_reached(data: st.DataObject) -> None:
     check_decision(client, destination, found, own=own)
 
 
-def test_every_kind_of_row_is_reached_by_those_alone_who_may() -> None:
+def test_every_kind_of_row_is_reached_only_by_permitted_clients() -> None:
     """Few drawn rows have just one thing against them."""
     vip, other = address.pack("10.0.1.1"), address.pack("10.0.1.2")
     plain = Service(vip, 80, 1, 1, "web", (), vip, False, "l", ("", 0), METHODS[0], "auto", 1.0, 0, 1)

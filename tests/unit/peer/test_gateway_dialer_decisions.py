@@ -60,7 +60,7 @@ class Simulated(GatewayDialer):
         ([(100, 0)], "g0", True, []),
     ],
 )
-def test_only_a_gateway_that_is_at_fault_is_left(gateways, winner, is_new_home, blamed):
+def test_failover_happens_only_when_the_gateway_is_at_fault(gateways, winner, is_new_home, blamed):
     dialer = Simulated(*gateways)
     assert (dialer.state, dialer.row.host, dialer.should_keep_gateway) == (State.CONNECTED, winner, is_new_home)
     assert list(dialer.hosts.silent()) == [endpoint(ROWS[n]) for n in blamed]

@@ -52,7 +52,7 @@ POSTGRES = Party("db1", pack("10.9.0.2"), (), 70, "postgres", "DB-1")
         (outsider(pack("10.1.2.3")), None),
     ],
 )
-def test_who_may_claim_what(party, line):
+def test_claims_are_granted_according_to_owners(party, line):
     other = ROOT._replace(name="other")
     for verdict in (decide(POLICY, party, other, 80, TCP), decide(POLICY, other, party, 80, TCP)):
         assert (verdict.allowed, verdict.line) == (line is None, line or 0)
@@ -127,7 +127,7 @@ def test_mistakes_are_refused_but_a_stored_policy_opens(text, line, said):
 @pytest.mark.parametrize(
     "text", ["owner = 'me'", "owner = [1]", "[owner]\nname = 'db'", "[[owner]]\nname = 'db'\nat = 1"]
 )
-def test_what_an_earlier_release_ignored_owns_nothing(text):
+def test_owners_that_an_earlier_release_ignored_only_cause_a_warning(text):
     document = read_stored(text)
     assert (list(document.owners), bool(document.warnings)) == ([], True)
 
@@ -137,7 +137,7 @@ def test_a_stored_entry_that_is_not_understood_grants_nothing(by):
     assert "for nobody" in read_stored(owner("name = 'web'", by)).policy("p").owners.refusal(ROOT).rule
 
 
-def test_tests_meet_owners_only_if_they_state_a_user_or_host():
+def test_policy_tests_check_owners_only_if_they_state_a_user_or_host():
     def failures(client):
         text = f"{TEXT}[[test]]\nfrom = {{ name = 'db1'{client} }}\nto.port = 1\nexpect = 'allow'"
         return len(list(review.failed_tests(read(text))))

@@ -97,7 +97,7 @@ def written(selector):
     return ", ".join(f"{key} = {json.dumps(value)}" for key, value in selector.items())
 
 
-def test_verdicts_are_the_references_and_no_rule_that_is_called_shadowed_decides():
+def test_verdicts_match_the_reference_and_shadowed_rules_never_decide():
     random, seen = Random(1), Counter()
     for _ in range(250):
         default = random.choice(["group", "allow", "deny"])
@@ -122,7 +122,7 @@ def test_verdicts_are_the_references_and_no_rule_that_is_called_shadowed_decides
     "selector",
     ["name='n{}-*'", "name='*-{}'", "tag=['a=b', 'n={}']", "ip='fd00::{}'", "user={}", "host='h{}'", "port={}"],
 )
-def test_of_many_rules_one_is_looked_at(selector):
+def test_the_index_narrows_many_rules_to_one_candidate(selector):
     policy = read("".join(rule("deny", "", selector.format(number)) for number in range(1, 201))).policy("it")
     party = Party("n177-177", pack("fd00::177"), (("a", "b"), ("n", "177")), 177, "", "h177")
     assert [found.line for found in policy.rules.candidates(party, party, 177)] == [1 + 4 * 176]

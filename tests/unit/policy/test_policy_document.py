@@ -34,7 +34,7 @@ def test_the_example_of_the_docs_passes_its_tests():
 @pytest.mark.parametrize(
     "change", [("\n", "\r\n"), ("\n", "\r"), (" = ", "\t=\t"), ('"', "'"), ("allow", " Allow"), ("web", "WEB")]
 )
-def test_as_editors_save_it(tmp_path, encoding, change):
+def test_editor_specific_file_formats_are_accepted(tmp_path, encoding, change):
     (tmp_path / "p").write_bytes(EXAMPLE.replace(*change).encode(encoding))
     assert read(_read_policy(str(tmp_path / "p"))).rules == read(EXAMPLE).rules
 
@@ -84,7 +84,7 @@ def test_a_file_without_end_is_refused():
         pytest.param("x = " + "[" * 5000, (1, 1), "nested", id="nested"),
     ],
 )
-def test_a_refusal_names_place_and_cause(text, place, cause):
+def test_a_refusal_names_the_location_and_cause(text, place, cause):
     with pytest.raises(Invalid, match=cause) as caught:
         read(text)
     assert caught.value.problem[:2] == place

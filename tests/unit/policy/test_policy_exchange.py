@@ -59,7 +59,7 @@ def settle(stores):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_all_come_to_one_history_and_one_host_offers_each_version(stores, seed):
+def test_histories_converge_and_one_host_offers_each_version(stores, seed):
     random, made = Random(seed), []
     for step in range(40):
         one, other = random.sample(stores, 2)
@@ -91,7 +91,7 @@ def test_a_version_counts_only_when_all_its_pieces_are_there_and_right(stores):
     assert (current(three), three.table.policy.access().policy.default) == (id_, "deny")
 
 
-def test_what_a_host_brings_along_does_not_replace_the_clusters_policy(stores):
+def test_a_joining_hosts_policy_does_not_replace_the_clusters(stores):
     member, newcomer, _ = stores
     for _ in range(3):
         own = apply(Store(newcomer.view, newcomer.table, newcomer.path, "another"), "default = 'allow'")
@@ -144,7 +144,7 @@ def test_attributes_of_the_wrong_form_are_refused():
             parse_party(msgpack.packb(wrong), ())
 
 
-def test_a_host_that_cannot_keep_a_policy_applies_none_and_holds_on_to_anothers(stores):
+def test_a_failed_save_refuses_a_local_policy_but_enforces_a_received_one(stores):
     one, two, _ = stores
     apply(two, "")
     hear(one, two)

@@ -67,12 +67,12 @@ def test_a_change_of_a_service_wakes_its_watchers(table):
 
 
 @given(SERVICES)
-def test_rows_survive_their_bytes(row):
+def test_rows_round_trip(row):
     assert codec.decode_service(codec.encode_service(row)) == row
 
 
 @given(SERVICES)
-def test_keys_of_one_service_begin_alike(row):
+def test_keys_of_one_service_share_a_prefix(row):
     assert codec.service_key(row).startswith(codec.service_prefix(row.vip, row.port, row.proto))
 
 
@@ -102,7 +102,7 @@ def test_the_version_moves_with_every_write_and_only_then(table):
     assert table.version() > before
 
 
-def test_a_program_takes_its_rows_with_it(table):
+def test_removing_a_program_removes_its_rows(table):
     table.put_program(1, {"pid": 5})
     table.put_service(row(instance=1, program=1))
     table.put_service(row(instance=2, program=2))
@@ -176,7 +176,7 @@ def test_lookup_gives_the_instances_of_all_hosts_this_one_first(table):
     assert all(r.remote for r in found[1:])
 
 
-def test_what_is_done_to_this_hosts_rows_leaves_those_of_others(table):
+def test_changes_to_local_rows_leave_remote_rows_alone(table):
     other = of("b", 1, program=1)
     table.replace_host_rows("b", [other])
     table.put_program(1, {})
@@ -247,7 +247,7 @@ def test_this_hosts_rows_and_claims_are_found_among_many_of_others(table):
     assert len(list(table.all_services())) == 511
 
 
-def test_writers_poke_the_router_and_do_without_it(table, tmp_path):
+def test_writers_notify_the_router_and_work_without_it(table, tmp_path):
     table.put_service(row(instance=1))  # no router
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as router:
         router.bind(str(tmp_path / poke.SOCKET_NAME))
@@ -269,7 +269,7 @@ def test_writers_poke_the_router_and_do_without_it(table, tmp_path):
     table.put_service(row(instance=4))
 
 
-def test_what_is_known_of_the_cluster_goes_with_it(table):
+def test_leaving_the_cluster_removes_only_remote_state(table):
     table.put_service(row(instance=1))
     table.set_claims(b"\1" * 16, [Claim("mine", b"\1" * 16, 1)])
     table.replace_host_rows("b", [of("b", 1)])
@@ -311,7 +311,7 @@ def test_what_is_known_of_the_cluster_goes_with_it(table):
         (lambda table, vip: deny(table), False),
     ],
 )
-def test_what_was_read_of_a_virtual_ip_holds_until_something_of_it_changes(table, change, touched):
+def test_a_cached_read_is_valid_until_its_virtual_ip_changes(table, change, touched):
     vip = b"\1" * 16
     table.put_service(row(vip, instance=7, program=7))
     read = table.version()

@@ -44,7 +44,7 @@ def test_names_of_other_hosts_come_and_go(table):
     assert table.lookup(VIP, 80) == ([], False)
 
 
-def test_a_claim_is_later_than_all_that_was_known_and_keeps_its_place(table):
+def test_a_new_claim_gets_the_latest_stamp_and_keeps_it(table):
     table.apply_host_claims("b", {OTHER: [claim("db", host="b", stamp=41, vip=OTHER)]})
     table.set_claims(VIP, [claim("web")])
     assert table.own_claims(VIP) == [claim("web", stamp=42)]
@@ -53,7 +53,7 @@ def test_a_claim_is_later_than_all_that_was_known_and_keeps_its_place(table):
     assert table.claims_of_host("") == {VIP: table.own_claims(VIP)}
 
 
-def test_who_is_barred_is_reached_by_nobody_but_their_own(table):
+def test_a_barred_program_is_reachable_only_by_its_own_side(table):
     table.set_claims(VIP, [claim("web", uid=1001)])
     table.put_service(row(uid=1001))
     table.apply_host_claims("b", {VIP: [claim("web", host="b", stamp=0)]})  # an earlier one, of another user
@@ -88,7 +88,7 @@ def test_ties_go_by_this_host_s_member_name(table):
     assert [c.host for c in table.claims(VIP)] == ["n"]
 
 
-def test_nobody_writes_the_claims_of_another(table):
+def test_a_host_cannot_write_another_hosts_claims(table):
     for host, claims in (("", [claim("web")]), ("b", [claim("web", host="c")]), ("b", [claim("web")])):
         with pytest.raises(ValueError):
             table.apply_host_claims(host, {VIP: claims})

@@ -121,7 +121,7 @@ def serve(process):
         (lambda table: table.set_members({f"m{n}": {} for n in range(3 * BATCH_SIZE)}), 3),
     ],
 )
-def test_a_large_change_waits_for_who_waits(table, tmp_path, monkeypatch, change, transactions):
+def test_a_large_change_yields_to_a_waiting_writer(table, tmp_path, monkeypatch, change, transactions):
     table.replace_host_rows("c", [dataclasses.replace(service(n), host="c") for n in range(3 * BATCH_SIZE)])
     for number in range(2 * CLAIMS_BATCH_SIZE):
         vip = number.to_bytes(16, "big")
@@ -141,7 +141,7 @@ def claimed(host, count):
     return {vip: [Claim(f"{host}{n}", vip, 1, host=host)] for n, vip in enumerate(vips)}
 
 
-def test_without_the_announcement_it_would_be_overtaken_by_all_of_it(table, tmp_path, monkeypatch):
+def test_an_unannounced_waiter_is_overtaken_by_the_whole_change(table, tmp_path, monkeypatch):
     monkeypatch.setattr(turns.Turns, "others_wait", lambda self: False)
     with another(SLOW, tmp_path) as process:
         assert process.stdout.readline() == "waits\n"
@@ -161,7 +161,7 @@ def test_a_writer_is_overtaken_once_at_most(table, tmp_path, monkeypatch):
         assert int(process.stdout.readline()) <= 1
 
 
-def test_who_is_killed_waiting_waits_no_more(table, tmp_path, monkeypatch):
+def test_a_killed_waiter_is_removed(table, tmp_path, monkeypatch):
     with another(SLOW, tmp_path) as process:
         assert process.stdout.readline() == "waits\n"
 
@@ -174,7 +174,7 @@ def test_who_is_killed_waiting_waits_no_more(table, tmp_path, monkeypatch):
     assert len(waited) == LARGE  # a pause before each transaction, and no more
 
 
-def test_who_is_killed_with_the_lock_leaves_it(table, tmp_path):
+def test_a_killed_holder_releases_the_lock(table, tmp_path):
     before = table.version()
     with another(DIES, tmp_path) as process:
         assert process.wait() == -signal.SIGKILL
@@ -183,7 +183,7 @@ def test_who_is_killed_with_the_lock_leaves_it(table, tmp_path):
     assert table.programs() == {}
 
 
-def test_who_never_comes_for_the_lock_holds_nobody_up_for_long(table, tmp_path, monkeypatch):
+def test_a_stalled_waiter_delays_others_only_briefly(table, tmp_path, monkeypatch):
     """Stopped by SIGSTOP, perhaps. Other writers do not wait for it at all."""
     now, waited = [0.0], []
 
