@@ -91,7 +91,7 @@ def test_the_description_is_openapi_and_the_client_has_all_of_it(shop: Shop) -> 
     assert {path["get"]["operationId"] for path in description["paths"].values()} <= set(dir(Client))
 
 
-def test_streams_bring_what_happens_from_now_on(shop: Shop) -> None:
+def test_streams_deliver_only_new_records(shop: Shop) -> None:
     with closing(shop.client.follow_events(kind="service", name="web*")) as events:
         shop.web("another = listen(81)")
         assert "81" in next(events)["detail"]
@@ -105,7 +105,7 @@ def test_streams_bring_what_happens_from_now_on(shop: Shop) -> None:
         assert next(flows)["port"] == 81
 
 
-def test_a_stream_tells_what_it_lacks() -> None:
+def test_a_stream_warns_of_missing_records() -> None:
     found = {"flows": [1], "cursor": "", "lost": 3, "warnings": ["two is silent"]}
     lost = {"warning": "3 flows arrived too fast and were lost"}
     batches = streams.follow(lambda _: found, ListFlows())
@@ -113,7 +113,7 @@ def test_a_stream_tells_what_it_lacks() -> None:
     assert next(batches) == [lost, 1]
 
 
-def test_a_refusal_has_a_status_and_the_command_lines_sentence(shop: Shop) -> None:
+def test_a_refusal_has_a_status_and_the_cli_error_message(shop: Shop) -> None:
     with pytest.raises(ApiError) as error:
         shop.client.inspect("d b/?")
     assert error.value.status == 422

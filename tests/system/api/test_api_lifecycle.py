@@ -64,7 +64,7 @@ def test_api_and_metrics_come_back_after_each_death(own: Switch) -> None:
         client.status()
 
 
-def test_an_upgrade_from_the_released_version_brings_both(
+def test_an_upgrade_from_the_released_version_enables_api_and_metrics(
     own: Switch, appswitch_command: Command, public: Path
 ) -> None:
     use(own, Versions(appswitch_command, public).released)

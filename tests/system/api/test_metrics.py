@@ -30,7 +30,7 @@ def text(shop: Shop) -> str:
     return shop.client.metrics()
 
 
-def test_they_count_what_happened(text: str) -> None:
+def test_metrics_count_flows_refusals_and_instances(text: str) -> None:
     assert {
         'appswitch_flows_total{service="db",verdict="allowed"} 3',
         'appswitch_flows_total{service="db",verdict="denied"} 1',
@@ -55,7 +55,7 @@ def test_promtool_finds_nothing(text: str) -> None:
     subprocess.run([need("promtool"), "check", "rules", ALERTS], check=True)
 
 
-def test_no_label_tells_of_clients_tags_or_addresses(text: str) -> None:
+def test_no_label_reveals_clients_tags_or_addresses(text: str) -> None:
     labels = re.findall(r'(\w+)="([^"]*)"', text)
     few = {"service", "verdict", "le", "state", "reason", "result", "transport", "version", "core", "direction"}
     assert {name for name, _ in labels} == few

@@ -15,7 +15,7 @@ from support.program import wait_until
 from system.api.shop import Shop
 
 
-def test_one_look_counts_and_sorts(shop: Shop) -> None:
+def test_a_single_snapshot_counts_and_sorts(shop: Shop) -> None:
     shop.web("[hear('db', 5432) for _ in range(5)]; kept = call('db', 5433)")
     shop.guest("[outcome('web', 80) for _ in range(2)]")
     shop.db("kept = take(held)")

@@ -354,7 +354,7 @@ def test_a_slow_server_that_nothing_needs_is_waited_for_and_a_shared_port_is_rep
 
 
 @pytest.mark.slow
-def test_logs_are_bounded_and_a_reader_that_stalls_blocks_nobody(folder, own_host):
+def test_logs_are_bounded_and_a_stalled_reader_blocks_nothing(folder, own_host):
     flood = "until test -e go; do sleep 0.02; done; yes $(printf %04000d 0) | head -5000; echo last; exec SERVE 80"
     shop = folder("flood", f'[api]\nrun = "echo first; {flood}"\nready = "start"')
     shop.app("up", "-d")

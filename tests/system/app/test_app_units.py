@@ -90,7 +90,7 @@ def test_a_marker_starts_and_stops_with_its_part(tmp_path: Path) -> None:
     assert "BindsTo=shop-api@%i.service" in found["shop-api.ready@.service"]
 
 
-def test_whose_units_they_are(tmp_path: Path) -> None:
+def test_system_and_user_units_run_as_the_right_user(tmp_path: Path) -> None:
     file = write(tmp_path)
     assert {"User=ann", "SupplementaryGroups=appswitch"} <= {
         *units(file, SITE._replace(user="ann", group="appswitch"))["shop-db.service"]

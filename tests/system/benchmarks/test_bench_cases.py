@@ -109,7 +109,7 @@ def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
     return made
 
 
-def test_all_of_one_host(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     put = lab.results.put
     monkeypatch.setattr(throughput, "_count_traps", lambda lab, size, *_: put(throughput.TRAPS, size, "traps", [0]))
     monkeypatch.setattr(breakdown, "_count_calls", lambda *_: put(breakdown.CASE, breakdown.CELL, "calls", [42]))
@@ -156,7 +156,7 @@ def test_the_count_of_requests_of_wrk() -> None:
         web.parse_count("  0 requests in 1.00s, 0B read\n")
 
 
-def test_all_of_udp(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_udp_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(udp.sockperf, "measure", lambda *_: None)
     udp.measure(lab, ["all"])
     assert list(lab.results.gaps()) == []

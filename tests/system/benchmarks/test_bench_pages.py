@@ -55,7 +55,7 @@ def made_up(measured: list[str], figures: dict[str, Sequence[float]]) -> page.Pa
     return page.Page("benchmarks", ["throughput", "other"], measure, host.write)
 
 
-def test_a_page_is_written_again_from_the_figures_that_were_kept(measured: list[str], tmp_path: Path) -> None:
+def test_a_page_is_regenerated_from_saved_results(measured: list[str], tmp_path: Path) -> None:
     one = made_up(measured, {NATIVE: [1, 2, 4], OWN: [3, 5, 4]})
     first, second = tmp_path / "first", tmp_path / "second"
     assert page.main(one, ["--write", str(first)]) == 0
@@ -68,7 +68,7 @@ def test_a_page_is_written_again_from_the_figures_that_were_kept(measured: list[
         assert (first / name).read_text() == (second / name).read_text()
 
 
-def test_a_part_is_printed_and_leaves_the_whole_run_alone(
+def test_a_partial_run_is_printed_and_saved_separately(
     measured: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert page.main(made_up(measured, {OWN: [3.0]}), ["--quick", "--only", "other"]) == 0
@@ -77,7 +77,7 @@ def test_a_part_is_printed_and_leaves_the_whole_run_alone(
     assert [path.name for path in (tmp_path / "kept").iterdir()] == ["benchmarks-part.json"]
 
 
-def test_what_is_missing_is_told(measured: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_results_are_reported(measured: list[str], tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     one = made_up(measured, {NATIVE: [1.0], OWN: []})
     assert page.main(one, ["--again"]) == 1
     assert "measure first" in capsys.readouterr().err
@@ -99,7 +99,7 @@ def test_a_run_that_ends_early_writes_nothing(
     assert capsys.readouterr().err.startswith("bench: ")
 
 
-def test_a_host_s_page_has_medians_ranges_and_what_appswitch_is_to_the_others() -> None:
+def test_the_host_page_has_medians_ranges_and_ratios() -> None:
     run = run_of(
         ("throughput", CELL, NATIVE, [10, 20, 40]),
         ("throughput", CELL, BRIDGE, [4, 4, 4]),
@@ -150,7 +150,7 @@ def test_a_page_says_whether_the_machine_was_idle(cores: str, words: str) -> Non
         ([], "*nginx, new connections*: no comparison was possible."),
     ],
 )
-def test_who_is_ahead_follows_from_the_figures(own: list[float], words: str) -> None:
+def test_the_stated_winner_follows_from_the_figures(own: list[float], words: str) -> None:
     cell = "nginx, new connections"
     rates = {NATIVE: [1000.0], OWN: own, "two HAProxy": [400.0], "slirp4netns": [100.0]}
     run = run_of(*(("peers", cell, variant, samples) for variant, samples in rates.items()))

@@ -35,7 +35,7 @@ def _small(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(machine, "describe", lambda: {"AppSwitch": "9.8.7"})
 
 
-def test_all_is_simulated_that_the_page_tells(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
+def test_the_simulation_covers_everything_on_the_page(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(sys, "argv", ["bench.scale", "--workers", "1", "--write", str(tmp_path)])
     assert scale.main() == 0
     text = (tmp_path / "scale.md").read_text()
@@ -47,7 +47,7 @@ def test_all_is_simulated_that_the_page_tells(monkeypatch: pytest.MonkeyPatch, t
     assert (tmp_path / "again" / "scale.md").read_text() == text
 
 
-def test_interrupted_it_ends_its_processes_and_writes_nothing(
+def test_an_interrupt_ends_the_processes_and_writes_nothing(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def interrupted(running: object) -> Iterator[None]:

@@ -105,26 +105,26 @@ read failed: Connection refused
 """
 
 
-def test_of_sockperfs_ping_pong_the_median() -> None:
+def test_sockperf_ping_pong_percentiles_are_parsed() -> None:
     assert number(PING_PONG, "percentile 50") == 8.901
     assert number(PING_PONG, "percentile 99") == 24.706, "not that of 99.9"
 
 
-def test_of_sockperfs_throughput_what_was_sent_and_how_fast() -> None:
+def test_sockperf_throughput_rate_and_total_are_parsed() -> None:
     assert (number(THROUGHPUT, "Message Rate"), number(THROUGHPUT, "Total of")) == (111936, 111991)
 
 
-def test_of_sockperfs_server_what_came_when_it_has_ended() -> None:
+def test_the_sockperf_servers_count_is_parsed_after_it_exits() -> None:
     assert received(SERVER) is None
     assert received(SERVER_ENDED) == 126721
 
 
-def test_what_came_is_a_part_of_the_rate_and_never_more() -> None:
+def test_the_received_rate_never_exceeds_the_sent_rate() -> None:
     assert arrived([1000.0, 2000.0], came=30, sent=40) == [750, 1500]
     assert arrived([1000.0], came=44, sent=40) == [1000], "those of the warm-up"
 
 
-def test_of_iperf_what_came_and_was_sent_in_the_servers_time() -> None:
+def test_iperf_rates_use_the_servers_duration() -> None:
     assert counted(IPERF + IPERF_REPORT) == pytest.approx(((145620 - 45997) / 0.9989, 145620 / 0.9989))
     assert counted(IPERF + OLD_REPORT) == pytest.approx(((1893 - 10) / 2, 1893 / 2))
 
@@ -147,7 +147,7 @@ def test_without_the_figure_there_is_one_clear_error(text: str) -> None:
 
 
 @pytest.mark.parametrize("text", ["", NOBODY, THROUGHPUT, "sockperf: Total messages received and handled"])
-def test_a_server_that_has_not_counted_says_nothing(text: str) -> None:
+def test_server_output_without_a_count_gives_none(text: str) -> None:
     assert received(text) is None
 
 

@@ -139,7 +139,7 @@ def test_any_file_is_taken_or_refused(tmp_path_factory: pytest.TempPathFactory, 
         (b'log-level = "chatty"', "log-level takes debug, info, warning or error, not 'chatty'"),
     ],
 )
-def test_what_is_wrong_with_a_file_is_said(tmp_path: Path, content: bytes, words: str) -> None:
+def test_a_file_error_names_its_cause(tmp_path: Path, content: bytes, words: str) -> None:
     file = tmp_path / "appswitch.toml"
     file.write_bytes(content)
     with pytest.raises(SwitchError) as error:
@@ -272,7 +272,7 @@ def test_numbers_are_ascii_digits_and_bounded(text: str) -> None:
         (["run", "--name", "--", "true"], "--name needs a value"),
     ],
 )
-def test_what_may_have_been_meant_is_said(
+def test_a_mistake_gets_a_suggestion(
     argv: list[str], words: str, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
     monkeypatch.setattr("sys.argv", ["appswitch", *argv])

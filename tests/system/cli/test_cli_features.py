@@ -66,7 +66,7 @@ def told(switch: Switch) -> dict[str, str]:
 
 @one_mode
 @pytest.mark.parametrize("name", DISPENSABLE)
-def test_without_it_everything_goes_another_way(new_switch: NewSwitch, python: str, name: str) -> None:
+def test_each_optional_feature_has_a_fallback(new_switch: NewSwitch, python: str, name: str) -> None:
     switch = new_switch(env={features.ENVIRONMENT: name})
     said = switch.control("up", *switch.mode.up_options, status=0).stdout
     assert (name in said) == FEATURES[name].guard, "what holds hostile programs is told at once"
@@ -75,7 +75,7 @@ def test_without_it_everything_goes_another_way(new_switch: NewSwitch, python: s
 
 
 @pytest.mark.parametrize("mode", ORDINARY_MODES[:1], ids=str)
-def test_without_all_of_them_too(new_switch: NewSwitch, python: str) -> None:
+def test_the_switch_works_without_any_optional_feature(new_switch: NewSwitch, python: str) -> None:
     switch = new_switch(env={features.ENVIRONMENT: ",".join(DISPENSABLE)})
     switch.up()
     works(switch, python)
@@ -95,7 +95,7 @@ def files(pid: int) -> set[str]:
 
 @pytest.mark.skipif(not os.access("/dev/net/tun", os.W_OK), reason="this user can have no TUN devices anyway")
 @one_mode
-def test_a_device_is_tun_or_veth_as_is_said(new_switch: NewSwitch) -> None:
+def test_the_device_is_tun_unless_that_is_disabled(new_switch: NewSwitch) -> None:
     for left_out in ("", features.TUN):
         switch = new_switch(env={features.ENVIRONMENT: left_out})
         switch.up()
@@ -110,7 +110,7 @@ def test_a_device_is_tun_or_veth_as_is_said(new_switch: NewSwitch) -> None:
 
 @one_mode
 @pytest.mark.parametrize("name", NEEDED)
-def test_without_what_is_needed_nothing_is_started(new_switch: NewSwitch, name: str) -> None:
+def test_nothing_starts_without_a_required_feature(new_switch: NewSwitch, name: str) -> None:
     switch = new_switch(env={features.ENVIRONMENT: name})
     missing = f"this kernel has no {name} ({FEATURES[name].since}): "
     sentence = f"appswitch: {'' if name == features.ACCESS else missing}{FEATURES[name].without}\n"
@@ -128,7 +128,7 @@ def test_without_what_is_needed_nothing_is_started(new_switch: NewSwitch, name: 
         ("kill", "seccomp", "the testing process is killed"),
     ],
 )
-def test_a_seccomp_profile_that_refuses_what_is_needed_is_told(
+def test_a_seccomp_profile_that_blocks_required_calls_is_reported(
     new_switch: NewSwitch, action: str, calls: str, words: str
 ) -> None:
     switch = new_switch()
@@ -156,7 +156,7 @@ def test_without_user_namespaces_only_roots_programs_run(new_switch: NewSwitch) 
 
 
 @one_mode
-def test_without_any_kind_of_device_no_program_is_left(new_switch: NewSwitch) -> None:
+def test_run_fails_cleanly_without_tun_and_veth(new_switch: NewSwitch) -> None:
     switch = new_switch(env={features.ENVIRONMENT: f"{features.TUN},{features.VETH}"})
     switch.up()
     done = switch.check(["true"], status=125)
@@ -167,7 +167,7 @@ def test_without_any_kind_of_device_no_program_is_left(new_switch: NewSwitch) ->
 
 
 @one_mode
-def test_a_feature_that_there_is_none_of_is_told(new_switch: NewSwitch) -> None:
+def test_an_unknown_feature_name_is_refused(new_switch: NewSwitch) -> None:
     switch = new_switch(env={features.ENVIRONMENT: "landlock,telepathy"})
     for done in (switch.control("up", status=1), switch.check(["true"], status=125)):
         assert done.stderr.startswith("appswitch: APPSWITCH_WITHOUT names 'telepathy', which is none of addfd-send, ")

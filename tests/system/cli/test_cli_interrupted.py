@@ -20,7 +20,7 @@ def run(*before: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run([*before, sys.executable, "-c", SCRIPT], capture_output=True, text=True)
 
 
-def test_before_anything_else_is_imported() -> None:
+def test_ctrl_c_exits_silently_before_other_imports() -> None:
     done = run()
     assert done.returncode == -signal.SIGINT
     assert done.stderr == ""
@@ -29,5 +29,5 @@ def test_before_anything_else_is_imported() -> None:
     assert command.value == "appswitch.__main__:main"
 
 
-def test_but_in_the_background_it_stays_ignored() -> None:
+def test_an_ignored_sigint_stays_ignored() -> None:
     assert run("sh", "-c", 'trap "" INT; exec "$@"', "-").returncode == 0

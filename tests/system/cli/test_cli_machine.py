@@ -9,7 +9,7 @@ from support.switch import Switch
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
-def test_an_unknown_kind_is_told(new_switch: Callable[..., Switch]) -> None:
+def test_an_unknown_architecture_is_reported(new_switch: Callable[..., Switch]) -> None:
     """uname(2) names a 32-bit machine to programs with the personality of one (setarch(8))."""
     switch = new_switch()
     [command, *run] = switch.command_line(["true"])

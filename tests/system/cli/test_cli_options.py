@@ -12,7 +12,7 @@ from appswitch.cli.run import COMMAND as RUN
 LIST = Command("list", "", "Lists.", (Option("--output", "FORMAT", "how", ("table", "json"), short="-o"),), lambda _: 0)
 
 
-def test_options_end_at_the_first_word() -> None:
+def test_options_end_at_the_first_argument() -> None:
     values = read(RUN, ["--name", "web", "server", "--name", "x", "--", "y"])
     assert values is not None
     assert values.one("--name") == "web"
@@ -42,12 +42,12 @@ def test_an_empty_value_is_a_value() -> None:
         (["--transport", "pigeon"], "auto, tcp or unix"),
     ],
 )
-def test_a_wrong_command_line_is_told_in_words(argv: list[str], words: str) -> None:
+def test_an_invalid_command_line_gets_an_error_message(argv: list[str], words: str) -> None:
     with pytest.raises(UsageError, match=words):
         read(RUN, argv)
 
 
-def test_words_where_there_are_none() -> None:
+def test_unexpected_arguments_are_refused() -> None:
     with pytest.raises(UsageError, match="unexpected argument 'x'"):
         read(LIST, ["x"])
 
@@ -60,7 +60,7 @@ def test_short_options(argv: list[str]) -> None:
 
 
 @pytest.mark.parametrize("word", ["--help", "-h"])
-def test_help_is_asked_for(word: str) -> None:
+def test_help_options_are_recognized(word: str) -> None:
     assert read(LIST, [word]) is None
     assert read(RUN, ["--name", "x", word]) is None
     assert read(RUN, ["program", word]) is not None, "that is the program's own"

@@ -62,7 +62,7 @@ def _sleeps(pid: int) -> bool:
 
 
 @last_mode
-def test_nothing_of_ours_stays_beside_it(switch: Switch) -> None:
+def test_no_helper_process_stays_beside_the_program(switch: Switch) -> None:
     program = switch.run(["sleep", "600"], name="alone")
     # It is listed a moment before its process becomes the program, and that has its libraries open for another.
     wait_until(lambda: _sleeps(program.pid), lambda: f"{program}")
@@ -72,7 +72,7 @@ def test_nothing_of_ours_stays_beside_it(switch: Switch) -> None:
     assert inside == [0, 1, 2]
 
 
-def test_everything_inherited_is_as_it_was(switch: Switch) -> None:
+def test_inherited_process_state_is_unchanged(switch: Switch) -> None:
     """Signals ignored and blocked, umask, limits, directory, environment and descriptors, as a shell set them."""
     setting = "trap '' INT QUIT HUP; umask 027; ulimit -n 321; exec <&- 5</dev/null; cd /; unset LANG"
     look = (
@@ -116,7 +116,7 @@ def test_standard_input_and_terminal_are_the_programs(switch: Switch) -> None:
 
 
 @one_mode
-def test_a_script_without_an_interpreter_line_is_the_shells(switch: Switch) -> None:
+def test_a_script_without_a_shebang_runs_in_the_shell(switch: Switch) -> None:
     script = switch.work / "script"
     script.write_text("echo from the shell: $1\n")
     script.chmod(0o755)
@@ -125,7 +125,7 @@ def test_a_script_without_an_interpreter_line_is_the_shells(switch: Switch) -> N
 
 @last_mode
 @pytest.mark.parametrize("made_by", ["path", "slash"])
-def test_what_cannot_be_executed(switch: Switch, made_by: str) -> None:
+def test_a_program_that_cannot_be_executed_is_reported(switch: Switch, made_by: str) -> None:
     plain = switch.work / "plain"
     plain.write_text("#!/bin/sh\n")
     plain.chmod(0o644)
@@ -148,7 +148,7 @@ def test_what_cannot_be_executed(switch: Switch, made_by: str) -> None:
 
 
 @one_mode
-def test_wrong_command_lines_are_told_in_one_sentence(switch: Switch) -> None:
+def test_invalid_command_lines_get_a_one_line_error(switch: Switch) -> None:
     for words in (
         [],
         ["--"],
@@ -168,7 +168,7 @@ def test_wrong_command_lines_are_told_in_one_sentence(switch: Switch) -> None:
 
 
 @one_mode
-def test_help_is_for_everybody(new_switch: NewSwitch) -> None:
+def test_help_and_version_need_no_switch(new_switch: NewSwitch) -> None:
     switch = new_switch()
     assert "appswitch COMMAND --help" in switch.cli("--help")
     for name in ("run", "up", "down", "status", "ps", "services", "denials", "version"):
@@ -179,7 +179,7 @@ def test_help_is_for_everybody(new_switch: NewSwitch) -> None:
 
 
 @last_mode
-def test_inside_itself_it_says_why_not(switch: Switch) -> None:
+def test_a_nested_run_is_refused_with_the_reason(switch: Switch) -> None:
     inner = switch.command_line(["true"])
     done = switch.check(inner, status=125)
     assert "already under AppSwitch" in done.stderr
@@ -231,7 +231,7 @@ def test_a_switch_that_died_is_replaced_by_the_next_run(switch: Switch) -> None:
 
 
 @user_root
-def test_an_ordinary_user_is_told_when_roots_switch_does_not_admit_him(new_switch: NewSwitch) -> None:
+def test_a_user_not_admitted_to_roots_switch_gets_an_error(new_switch: NewSwitch) -> None:
     switch = new_switch()
     switch.control("up", "--socket-mode", "0600", status=0)
     done = switch.check(["true"], status=125)
@@ -240,7 +240,7 @@ def test_an_ordinary_user_is_told_when_roots_switch_does_not_admit_him(new_switc
 
 
 @user_root
-def test_an_ordinary_user_takes_his_own_switch_else_roots_if_it_admits_him(new_switch: NewSwitch, python: str) -> None:
+def test_a_user_prefers_their_own_switch_to_roots(new_switch: NewSwitch, python: str) -> None:
     """`find` as in `run`, with another directory for root's: the machine's own /run/appswitch is not ours to use."""
     roots, own = new_switch(), new_switch()
     session = own.base / "session"
@@ -273,7 +273,7 @@ def test_an_ordinary_user_takes_his_own_switch_else_roots_if_it_admits_him(new_s
 
 
 @one_mode
-def test_ctrl_c_while_it_waits_ends_it_without_a_word(switch: Switch) -> None:
+def test_ctrl_c_while_waiting_exits_silently(switch: Switch) -> None:
     [supervisor] = [p["pid"] for p in switch.cli("status", "-o", "json")["processes"] if p["role"] == "supervisor"]
     os.kill(supervisor, signal.SIGSTOP)
     try:

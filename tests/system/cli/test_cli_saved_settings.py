@@ -37,7 +37,9 @@ def given(folder: Path, text: str) -> sources.Config:
         ("--socket-mode=0666", "--socket-group=7", {"socket-group": "7"}),
     ],
 )
-def test_what_holds_at_later_starts(tmp_path: Path, before: str, now: str, expected: dict[str, str]) -> None:
+def test_saved_options_are_merged_into_later_starts(
+    tmp_path: Path, before: str, now: str, expected: dict[str, str]
+) -> None:
     saved = saved_settings.merge(given(tmp_path, before), {}).options
     for _ in range(2):
         settings, saved, *_ = saved_settings.merge(given(tmp_path, now), saved)

@@ -87,7 +87,7 @@ def quoted(text: str) -> str:
 
 
 @pytest.mark.parametrize(("name", "text", "usual"), EACH_WRITTEN)
-def test_it_means_the_same_wherever_it_stands(file: Path, name: str, text: str, usual: list[str]) -> None:
+def test_a_setting_means_the_same_in_every_source(file: Path, name: str, text: str, usual: list[str]) -> None:
     assert collect(file, {name: [text]}).texts(SETTINGS[name]) == tuple(usual)
     assert collect(file, environ={variable(name): text}).texts(SETTINGS[name]) == tuple(usual)
     file.write_text(f"{name} = {quoted(text)}")
@@ -97,7 +97,7 @@ def test_it_means_the_same_wherever_it_stands(file: Path, name: str, text: str, 
 
 
 @pytest.mark.parametrize(("name", "text"), EACH_WRONG)
-def test_what_it_cannot_mean_is_refused_by_its_place(file: Path, name: str, text: str) -> None:
+def test_an_invalid_value_is_refused_with_its_source(file: Path, name: str, text: str) -> None:
     said = []
     with pytest.raises((UsageError, SwitchError)) as error:
         collect(file, {name: [text]})
@@ -130,13 +130,13 @@ def test_a_mode_is_octal_in_a_file(file: Path, written: str, mode: str) -> None:
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
-def test_whatever_an_editor_makes_of_a_file(file: Path, encoding: str, end: str) -> None:
+def test_a_file_may_have_any_common_encoding_and_line_ending(file: Path, encoding: str, end: str) -> None:
     file.write_bytes(end.join(["# B\u00fcro", 'log-level = "debug"', "gossip-port = 0x1_000", ""]).encode(encoding))
     found = collect(file)
     assert (found.log_level, found.cluster.gossip_port) == ("debug", 4096)
 
 
-def test_an_empty_variable_is_none_and_beats_the_file(file: Path) -> None:
+def test_an_empty_variable_overrides_the_file_with_the_default(file: Path) -> None:
     file.write_text('log-level = "debug"\nshare = ["a"]')
     found = collect(file, environ={"APPSWITCH_LOG_LEVEL": "", "APPSWITCH_SHARE": " "})
     assert (found.log_level, found.shared) == ("info", ())
@@ -152,7 +152,7 @@ def test_an_empty_variable_is_none_and_beats_the_file(file: Path) -> None:
         ('serf = "plain"\nworkers = 2', 0o644, ""),
     ],
 )
-def test_a_secret_that_others_can_read_is_told(
+def test_a_secret_that_others_can_read_is_reported(
     file: Path, text: str, mode: int, told: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
     file.write_text(text)
@@ -192,7 +192,7 @@ def test_config_show_refuses_what_up_refuses(new_switch: Callable[..., Switch]) 
 
 
 @one_mode
-def test_a_mistyped_variable_is_told(new_switch: Callable[..., Switch]) -> None:
+def test_a_mistyped_variable_is_reported(new_switch: Callable[..., Switch]) -> None:
     switch = new_switch(env={"APPSWITCH_WORKRES": "2", "APPSWITCH_SERVICE_PORT": "7942", "APPSWITCH_LOG_LEVEL": "info"})
     told = (
         "appswitch: warning: unknown variable APPSWITCH_WORKRES (did you mean APPSWITCH_WORKERS?): "

@@ -73,7 +73,7 @@ def inside(group: Path) -> Iterator[None]:
 
 @as_root
 @only("root")
-def test_the_end_of_the_service_that_started_the_switch_is_nobody_elses(new_switch: NewSwitch, service: Path) -> None:
+def test_the_switch_survives_the_service_that_started_it(new_switch: NewSwitch, service: Path) -> None:
     switch = new_switch()
     with inside(service):
         limited = partial(resource.setrlimit, resource.RLIMIT_CPU, (30, resource.RLIM_INFINITY))
@@ -99,7 +99,7 @@ def test_the_end_of_the_service_that_started_the_switch_is_nobody_elses(new_swit
 
 @as_root
 @only("root")
-def test_the_group_of_an_earlier_switch_goes_with_the_next(new_switch: NewSwitch, service: Path) -> None:
+def test_an_earlier_switchs_cgroup_is_removed_by_the_next(new_switch: NewSwitch, service: Path) -> None:
     """The tracer of an adopted program stays in it."""
     switch = new_switch()
     own = Path(service.parent, control_groups.directory_name(str(switch.run_dir)))
@@ -167,7 +167,7 @@ def test_a_users_switch_is_started_by_systemd_or_its_first_run_says_what_it_depe
 
 
 @only("user-own")
-def test_the_first_run_tells_that_a_log_out_removes_the_run_directory(new_switch: NewSwitch) -> None:
+def test_the_first_run_warns_that_logout_removes_the_run_directory(new_switch: NewSwitch) -> None:
     switch = new_switch()
     env = {"XDG_RUNTIME_DIR": str(switch.base)}
     done = switch.check(["true"], env=env, status=0)

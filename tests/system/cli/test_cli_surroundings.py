@@ -48,7 +48,7 @@ def test_a_list_that_cannot_be_written_is_an_error(switch: Switch) -> None:
 
 
 @one_mode
-def test_what_the_locale_cannot_encode_is_printed_all_the_same(switch: Switch) -> None:
+def test_text_that_the_locale_cannot_encode_is_still_printed(switch: Switch) -> None:
     switch.run(["sh", "-c", "echo on; exec sleep 60", "né"]).wait_output("on")
     listed = shell(switch, "export LC_ALL=C PYTHONUTF8=0 PYTHONCOERCECLOCALE=0; appswitch ps")
     assert (listed.returncode, listed.errors()) == (0, "")
@@ -57,7 +57,7 @@ def test_what_the_locale_cannot_encode_is_printed_all_the_same(switch: Switch) -
 
 @one_mode
 @pytest.mark.parametrize("files", [7, 11, 14])
-def test_too_few_open_files_are_told_as_such(switch: Switch, files: int) -> None:
+def test_a_low_open_file_limit_is_reported(switch: Switch, files: int) -> None:
     program = shell(switch, f"ulimit -n {files}; appswitch run -- true")
     assert program.returncode == 125
     assert program.errors().endswith("(Too many open files): raise the limit of open files (`ulimit -n`)\n")
@@ -65,7 +65,7 @@ def test_too_few_open_files_are_told_as_such(switch: Switch, files: int) -> None
 
 @one_mode
 @pytest.mark.parametrize("output", ["> /dev/full", "<&- >&- 2>&-"])
-def test_what_is_done_is_done_whether_or_not_it_can_be_said(new_switch: NewSwitch, output: str) -> None:
+def test_commands_work_when_their_output_cannot_be_written(new_switch: NewSwitch, output: str) -> None:
     switch = new_switch()
     assert shell(switch, f"appswitch up {output}").returncode == 0
     lock = (switch.run_dir / "switch.lock").read_text()
@@ -98,7 +98,7 @@ def waits_for_an_answer(pid: int) -> bool:
 
 
 @one_mode
-def test_ctrl_c_ends_any_command_that_waits_without_a_word(switch: Switch) -> None:
+def test_ctrl_c_silently_ends_any_waiting_command(switch: Switch) -> None:
     """Each has connected, and gets no answer."""
     commands = ("status", "ps", "services", "denials", "members", "token", "down", "leave", "join as1-x", "run -- true")
     [supervisor] = [p["pid"] for p in switch.cli("status", "-o", "json")["processes"] if p["role"] == "supervisor"]
@@ -128,7 +128,7 @@ def test_ctrl_c_ends_any_command_that_waits_without_a_word(switch: Switch) -> No
 
 
 @one_mode
-def test_ctrl_c_on_the_way_up_leaves_nothing_that_is_in_the_way(new_switch: NewSwitch) -> None:
+def test_ctrl_c_during_up_does_not_block_the_next_up(new_switch: NewSwitch) -> None:
     """A lock that is held keeps `up` waiting, with the directory there already."""
     switch = new_switch()
     switch.run_dir.mkdir()
@@ -174,7 +174,7 @@ def test_without_home_and_session_directory(new_switch: NewSwitch) -> None:
 
 @pytest.mark.skipif(MYSELF.uid != 0, reason="needs a second user")
 @ordinary_mode
-def test_directories_in_which_no_switch_can_be(new_switch: NewSwitch) -> None:
+def test_unusable_run_directories_are_refused(new_switch: NewSwitch) -> None:
     """Told by `up` (exit code 1) and `run` (125) in one sentence; nothing has changed. More: test_switch_paths."""
     switch = new_switch()
     base = switch.base

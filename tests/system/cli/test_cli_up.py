@@ -106,7 +106,7 @@ def test_a_unit_restores_flags_but_not_a_variable_that_it_no_longer_sets(new_swi
     assert (values["egress"], values["share"]) == (["deny"], [])
 
 
-def test_what_prevents_a_start_is_explained(new_switch: New) -> None:
+def test_a_failed_start_is_explained(new_switch: New) -> None:
     switch = new_switch()
     limited = switch.start(
         ["sh", "-c", 'ulimit -v 1000000; exec "$0" up', str(installed_command())], "up", modes.MYSELF

@@ -32,7 +32,7 @@ def only(*names: str) -> pytest.MarkDecorator:
 
 
 @only("root")
-def test_it_is_that_users_program(switch: Switch, python: str) -> None:
+def test_the_program_belongs_to_the_given_user(switch: Switch, python: str) -> None:
     """The switch's socket has mode 0600: it is root who asks. Name, service and connections are the user's."""
     look = "id -u; id -g; echo $HOME $USER; grep -E 'Cap(Eff|Prm|Amb)' /proc/self/status; readlink /proc/self/ns/user"
     said = switch.check(["sh", "-c", look], options=["--user", WHO], status=0).stdout.split()
@@ -68,7 +68,7 @@ def test_names_and_groups_come_from_passwd(switch: Switch) -> None:
 
 
 @only("root")
-def test_outside_it_is_the_user_who_connects_or_nobody(switch: Switch, python: str) -> None:
+def test_outside_connections_belong_to_the_given_user(switch: Switch, python: str) -> None:
     # Not those of `lo`, where other tests have some for a while.
     own = [found.address for found in addresses.assigned() if found.interface != "lo" and ":" not in found.address]
     if not own:
@@ -95,7 +95,7 @@ def owner_of(address: tuple[str, int]) -> int:
 
 
 @only("user-own")
-def test_under_that_users_own_switch_too_but_no_others(switch: Switch) -> None:
+def test_a_users_switch_runs_programs_only_as_that_user(switch: Switch) -> None:
     said = switch.check(["id", "-u"], user=MYSELF, options=["--user", WHO], status=0).stdout
     assert said == f"{ORDINARY.uid}\n"
     refused = switch.check(["true"], user=MYSELF, options=["--user", "daemon"], status=125)
@@ -103,7 +103,7 @@ def test_under_that_users_own_switch_too_but_no_others(switch: Switch) -> None:
 
 
 @only("root")
-def test_what_the_user_may_not_execute_is_not(switch: Switch, tmp_path: Path) -> None:
+def test_a_file_that_the_user_cannot_execute_is_not_run(switch: Switch, tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("#!/bin/sh\n")
     secret.chmod(0o700)
@@ -114,7 +114,7 @@ def test_what_the_user_may_not_execute_is_not(switch: Switch, tmp_path: Path) ->
 
 
 @only("root", "user-root")
-def test_others_are_refused_and_so_is_nobody(new_switch: NewSwitch, python: str) -> None:
+def test_non_root_callers_and_unknown_users_are_refused(new_switch: NewSwitch, python: str) -> None:
     switch = new_switch()
     refused = switch.check(["true"], user=ORDINARY, options=["--user", WHO], status=125)
     assert refused.stderr == (
@@ -126,7 +126,7 @@ def test_others_are_refused_and_so_is_nobody(new_switch: NewSwitch, python: str)
 
 
 @only("user-root")
-def test_nor_does_the_switch_take_an_ordinary_users_word(switch: Switch) -> None:
+def test_the_switch_refuses_a_user_field_from_a_non_root_caller(switch: Switch) -> None:
     script = (
         "import socket, sys\nfrom appswitch.control import wire\nsock = socket.socket(socket.AF_UNIX)\n"
         "sock.connect(sys.argv[1])\nwire.send(sock, {'op': 'register', 'user': int(sys.argv[2])})\n"

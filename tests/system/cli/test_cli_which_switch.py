@@ -31,7 +31,7 @@ user twice ps --switch own --run-dir /run/other
 
 
 @pytest.mark.skipif(MYSELF.uid != 0, reason="root's switch needs root")
-def test_a_user_is_told_of_the_other_switch_and_can_move(appswitch_command: Callable[[Person], Path]) -> None:
+def test_a_user_is_notified_of_the_other_switch_and_can_move(appswitch_command: Callable[[Person], Path]) -> None:
     environment = {"PATH": PATH, "XDG_RUNTIME_DIR": "/run/user", "APPSWITCH_CONFIG": "/run/empty.toml"}
     command = ["unshare", "-mnp", "--mount-proc", "--kill-child", "bash", "-c", SCRIPT, appswitch_command(ORDINARY)]
     done = subprocess.run(

@@ -22,7 +22,7 @@ def test_made_up_calls_and_damaged_headers_under_sanitizers():
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize(("without", "reason"), [("", None), ("core", "APPSWITCH_WITHOUT names core")])
-def test_status_and_version_tell_which_one_runs(new_switch, actor_on, without, reason):
+def test_status_and_version_show_which_core_runs(new_switch, actor_on, without, reason):
     switch = new_switch(env={"APPSWITCH_WITHOUT": without})
     switch.up()
     program = actor_on(switch, "web")
@@ -43,7 +43,7 @@ def test_status_and_version_tell_which_one_runs(new_switch, actor_on, without, r
         assert re.match(f"core: {words}", screen.readline())
 
 
-def test_a_core_that_is_old_damaged_or_missing_is_told_of(tmp_path):
+def test_an_old_damaged_or_missing_core_is_reported(tmp_path):
     for name in ("src", "native"):
         shutil.copytree(ROOT / name, tmp_path / name)
     built = tmp_path / "src/appswitch/trap" / build_core.FILE_NAME

@@ -114,7 +114,7 @@ def test_the_next_connect_knows_of_a_change_of_the_table(switch, actor_on):
     assert counted(switch, after_a_write)["by_python"] == 1, "the listen() alone"
 
 
-def test_a_decision_is_of_one_program(switch, actor_on):
+def test_a_cached_decision_applies_to_one_program(switch, actor_on):
     actor_on(switch, ip="10.1.5.1", tags=["group=1"])("greet(listen(80), 'in')")
     friend, stranger = actor_on(switch, tags=["group=1"]), actor_on(switch, tags=["group=2"])
     assert [one("outcome('10.1.5.1', 80)") for one in (friend, stranger) * 2] == ["in", "EACCES"] * 2

@@ -53,13 +53,13 @@ def test_a_host_that_refuses(pair, known):
     talk(server, client)
 
 
-def test_a_header_that_the_syn_has_no_room_for(known):
+def test_a_header_too_large_for_the_syn(known):
     server, client, _ = known
     client("s = socket(); s.setsockopt(IPPROTO_TCP, TCP_MAXSEG, 100); s.connect((web, 80))")
     talk(server, client)
 
 
-def test_an_answer_that_takes_its_time(pair, known):
+def test_a_delayed_answer(pair, known):
     """The last test on this pair: after a lost SYN its hosts send no header with one, and Python connects."""
     server, client, port = known
     pair[0].namespace.drop(f"tcp dport {port}")
@@ -72,7 +72,7 @@ def test_an_answer_that_takes_its_time(pair, known):
     talk(server, client)
 
 
-def test_a_known_pattern_lets_in_no_more_than_python_would(hosts, actor_on):
+def test_a_known_pattern_admits_no_more_than_python_would(hosts, actor_on):
     lab = hosts(2)
     here, caller = lab[0], Caller(lab[1])
     up(here, "--workers", "1")

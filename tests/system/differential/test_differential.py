@@ -14,5 +14,5 @@ def test_programs_are_answered_as_natively(lanes: Lanes) -> None:
     check([f"(seed {SEED}) {lanes.shrink(difference)}" for difference in found.values()])
 
 
-def test_what_was_found_is_answered_as_natively(lanes: Lanes) -> None:
+def test_previously_found_programs_behave_as_natively(lanes: Lanes) -> None:
     check([str(lanes.shrink(difference)) for program in FOUND.values() for difference in lanes.differences(program)])

@@ -80,7 +80,7 @@ def test_flows_and_events_of_all_hosts(hosts, program_on):
     wait_until(lambda: arrivals() == [*before[0], "b"], lambda: f"b to go: {arrivals()}")
 
 
-def test_what_hosts_do_not_answer(hosts, program_on, appswitch_command, public):
+def test_hosts_that_do_not_answer_are_reported(hosts, program_on, appswitch_command, public):
     a, b, old = lab = hosts(3)
     use(old, Versions(appswitch_command, public).released)
     a.up("--node-interface", "eth0", "--node-name", "a")
@@ -108,7 +108,7 @@ def test_what_hosts_do_not_answer(hosts, program_on, appswitch_command, public):
     assert "host old is omitted: its version" in former
 
 
-def test_only_the_switchs_user_asks_for_another():
+def test_only_the_switchs_user_may_ask_on_behalf_of_another():
     assert other_hosts.acting_user(os.geteuid() + 1, {"on_behalf_of": 0}) == os.geteuid() + 1
 
 

@@ -33,7 +33,7 @@ def test_filters(filters, ports):
     assert [row["port"] for row in filter(row_filter(COLUMNS, filters), ROWS)] == ports
 
 
-def test_mistakes_are_told():
+def test_mistakes_are_reported():
     for text, said in (("web", "COLUMN=VALUE"), ("nmae=web", "did you mean name")):
         with pytest.raises(UsageError, match=said):
             row_filter(COLUMNS, [text])
@@ -43,7 +43,7 @@ def test_mistakes_are_told():
 
 
 @pytest.mark.parametrize("name", ["web", "n" * 63])
-def test_what_matters_stays_at_80_columns(name):
+def test_essential_columns_fit_in_80_characters(name):
     header, line = COLUMNS.table([WEB | {"name": name}], 80).splitlines()
     assert max(len(header), len(line)) <= 80
     cells = dict(zip(header.split(), line.split(), strict=True))

@@ -39,7 +39,7 @@ def ask(tmp_path, table):
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_each_record_is_read_or_told_as_lost_though_the_writer_goes_on(seed, monkeypatch):
+def test_each_record_is_read_or_counted_as_lost_during_writes(seed, monkeypatch):
     random, layout = Random(seed), rings.Layout(0, 16, 512)
     memory = memoryview(bytearray(layout.end))
     writer, written = rings.Writer(memory, layout), []
@@ -62,7 +62,7 @@ def test_each_record_is_read_or_told_as_lost_though_the_writer_goes_on(seed, mon
     assert min(read, lost) > 100
 
 
-def test_a_flood_is_bounded_and_told_and_spares_refusals(table, ask):
+def test_a_flood_is_bounded_and_reported_and_spares_refusals(table, ask):
     recorder = flows.Recorder(table.directory)
     cursor = ask(history.flows)["cursor"]
     recorder.add(FLOW.denied("no"))
@@ -78,7 +78,7 @@ def test_a_flood_is_bounded_and_told_and_spares_refusals(table, ask):
     assert sum(flows.totals(table.directory)["db", "allowed"][1:]) == 20_000
 
 
-def test_a_frequent_flow_outlives_many_others_and_totals_are_bounded(table, ask):
+def test_a_frequent_flow_is_not_evicted_and_totals_are_bounded(table, ask):
     recorder = flows.Recorder(table.directory)
     for number in range(2000):
         recorder.add(FLOW._replace(service=f"s{number}", rule="r" * 400))
@@ -95,7 +95,7 @@ def test_rates_are_of_the_time_that_the_ring_holds():
         assert (load.connects_per_s, load.quantile(0.5), load.quantile(0.99)) == (rate, 50, 99)
 
 
-def test_without_room_recording_goes_on_and_the_listing_says_so(table, ask, monkeypatch):
+def test_a_full_disk_does_not_stop_recording_and_is_reported(table, ask, monkeypatch):
     def full(*_):
         raise OSError(errno.ENOSPC, "full")
 
@@ -127,7 +127,7 @@ def test_other_hosts_answers_are_checked_and_their_clocks_do_not_count(ask, monk
 
 
 @pytest.mark.parametrize("wrong", [{"limit": -1}, {"seconds": "1"}, {"cursor": "é"}, {"verdicts": [[]]}, {"client": 1}])
-def test_wrong_requests_get_a_sentence(ask, wrong):
+def test_invalid_requests_get_an_error_message(ask, wrong):
     with pytest.raises(SwitchError, match=next(iter(wrong))):
         ask(history.flows, **wrong)
 

@@ -196,7 +196,7 @@ def test_a_socket_can_connect_again_after_a_refusal(client):
 
 
 @pytest.mark.parametrize("how", ["upgrade", "kill"])
-def test_pending_connects_outlive_their_worker(edge, client, how):
+def test_pending_connects_survive_their_worker(edge, client, how):
     edge.outside.drop(f"tcp dport {ECHO}")
     client("s, _ = begin_call(FAR, ECHO); blocking = []")
     client("thread = threading.Thread(target=lambda: blocking.append(call(FAR, ECHO))); thread.start()")
@@ -211,7 +211,7 @@ def test_pending_connects_outlive_their_worker(edge, client, how):
     assert client("[ended(s), echoed(s), thread.join(), echoed(blocking[0])]") == [0, True, None, True]
 
 
-def test_a_connect_that_is_ready_outlives_an_upgrade(edge, client):
+def test_a_ready_connect_survives_an_upgrade(edge, client):
     client("many = [begin_call(FAR, ECHO)[0] for _ in range(3)]; [events(s, select.POLLOUT) for s in many]")
     for pid in workers(edge.a):
         os.kill(pid, signal.SIGTERM)  # as an upgrade does, but before ASK_TIMEOUT is over

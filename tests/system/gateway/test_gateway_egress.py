@@ -86,7 +86,7 @@ def test_finished_connections_do_not_count_against_the_limit(edge, actor_on):
     assert edge.g2.counters()["gateway_full"] == 0
 
 
-def test_a_program_may_choose_otherwise_than_its_host(edge, actor_on):
+def test_a_program_can_override_its_hosts_egress_setting(edge, actor_on):
     for way, error in (("allow", "ENETUNREACH"), ("deny", "EACCES")):
         direct = actor_on(edge.a, options=["--egress", way])
         assert direct(f"outcome({OUTSIDE4!r}, 7)") == error
@@ -177,7 +177,7 @@ def test_a_connect_outlasts_an_outage_of_the_destination(edge, client):
     ]
 
 
-def test_a_header_of_another_key_leads_nowhere(edge):
+def test_a_header_with_another_key_is_refused(edge):
     place, far = real_port(edge.g1), pack(OUTSIDE4)
     row, party = egress.row(place, far, 7), Party("x", far)
     header = Sender(os.urandom).write(KeyRing([bytes(32)]), row, far, 1, far, 7, (), party)

@@ -48,7 +48,7 @@ def test_the_server_sees_the_real_client_by_each_gateway_protocol_and_family(edg
     edge.await_word("ECONNREFUSED", port, kind=SOCK_DGRAM)
 
 
-def test_listings_tell_of_gateways(edge, publish):
+def test_listings_show_gateways(edge, publish):
     [warning] = publish(edge.a, "named", 445, at="g2,g3").program.errors().splitlines()
     assert "--at g3: no such gateway" in warning
     edge.await_word("named", 445, "10.78.0.2")
@@ -197,7 +197,7 @@ def test_a_known_clash_is_refused_with_the_holders_name(edge, publish):
         assert "first:80 (user 0 on host a) has the port" in refusal(host, "second", *exposed(451))
 
 
-def test_a_port_that_another_process_has_is_told_and_opened_later(edge, publish):
+def test_a_port_in_use_is_reported_and_opened_later(edge, publish):
     with edge.g1.namespace.call(lambda: socket.create_server(("10.78.0.1", 452))):
         publish(edge.a, "late", 452)
         wait_until(lambda: "in use" in problems(edge.a, "late").get("g1", ""), lambda: "the problem")
@@ -214,7 +214,7 @@ def test_each_gateway_says_who_may_publish(edge, publish):
     assert problems(edge.a, "own-shop") == {"g2": f"user {USER.uid} may not publish own-shop"}
 
 
-def test_at_the_limit_a_silent_client_makes_room_and_then_new_ones_are_reset(edge, actor_on):
+def test_at_the_limit_a_silent_client_is_evicted_then_new_ones_are_reset(edge, actor_on):
     server = actor_on(edge.a, "few", options=exposed(454, "g2"))
     server("listener, held = listen(80), []")
     edge.g2.wait_service("few")
@@ -232,7 +232,7 @@ def test_at_the_limit_a_silent_client_makes_room_and_then_new_ones_are_reset(edg
         client.close()
 
 
-def test_a_connection_that_had_to_wait_gives_its_place_back(edge, publish):
+def test_a_delayed_connection_releases_its_slot(edge, publish):
     publish(edge.a, "late", 471, at="g2")
     edge.await_word("late", 471, "10.78.0.2")
     real = next(row["address"] for row in edge.g2.services("late") if row["protocol"] == "tcp")

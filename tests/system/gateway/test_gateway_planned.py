@@ -107,7 +107,7 @@ def test_stop_sends_no_signal_while_the_real_port_accepts(edge, start, actor_on)
         stop.result()
 
 
-def test_a_gateway_that_has_not_heard_of_a_stop_fails_over(edge, start):
+def test_a_gateway_unaware_of_a_stop_fails_over(edge, start):
     old = start(edge.a, 443, "old")
     start(edge.a, 443, "new")
     old("import signal; ending = threading.Event(); signal.signal(signal.SIGTERM, lambda *_: ending.set())")

@@ -76,7 +76,7 @@ def test_the_connect_to_a_destination_ends_with_its_client(edge, dial, give_up):
         assert not is_dialing(edge)
 
 
-def test_a_destination_that_is_back_is_reached_at_once(edge, dial):
+def test_a_recovered_destination_is_reached_immediately(edge, dial):
     with edge.server(OUTSIDE4, 10):
         with dropping(edge.outside, "tcp dport 10"):
             assert outcome(dial(10, egress.NONBLOCKING)) == errno.ETIMEDOUT

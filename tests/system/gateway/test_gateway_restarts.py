@@ -150,7 +150,7 @@ def test_a_gateway_that_comes_late_or_dies(edge, publish):
             others.recv(1)
 
 
-def test_of_claims_that_did_not_know_of_each_other_one_wins_everywhere(edge, publish):
+def test_one_of_two_concurrent_claims_wins_on_all_hosts(edge, publish):
     os.kill(router := edge.a.role("router"), signal.SIGSTOP)
     try:
         first = publish(edge.a, "one", 446)

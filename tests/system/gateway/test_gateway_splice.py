@@ -91,7 +91,7 @@ def test_a_stalled_download_outlasts_the_servers_socket(bench, monkeypatch, size
     assert not tcp.has_failed(client), "no reset follows"
 
 
-def test_what_preceded_a_reset_reaches_a_slow_reader(bench, monkeypatch):
+def test_data_sent_before_a_reset_reaches_a_slow_reader(bench, monkeypatch):
     monkeypatch.setattr(linger, "LINGER_TIMEOUT", 1000)
     client, server = bench.pair(receive_buffer=2048)
     data = send_more_than_the_reader_takes(bench, server)
@@ -148,7 +148,7 @@ def test_a_whole_stream_in_the_send_buffer_survives_the_gateway(bench):
 
 
 @pytest.mark.parametrize("order", [1, -1])
-def test_a_reset_follows_the_last_words(bench, order):
+def test_a_reset_is_delivered_after_the_last_data(bench, order):
     one, other = bench.pair()[::order]
     other.send(b"unread")
     one.send(b"last")
@@ -158,7 +158,7 @@ def test_a_reset_follows_the_last_words(bench, order):
         bench.recv(other)
 
 
-def test_a_slow_reader_holds_nobody_up_and_its_data_reaches_nobody_else(bench):
+def test_a_slow_reader_neither_blocks_nor_leaks_data_to_other_pairs(bench):
     slow, sender = bench.pair()
     its = bench.inner[0]
     bench.fill(sender)

@@ -119,7 +119,7 @@ def test_a_program_dies_with_its_tracer_and_that_is_reported(switch: GeneratorSw
 
 
 @one_mode
-def test_a_stuck_tracer_stalls_nobody_else(switch: GeneratorSwitch, own_actor: Actors) -> None:
+def test_a_stuck_tracer_stalls_no_other_program(switch: GeneratorSwitch, own_actor: Actors) -> None:
     """The worker has to hand connections to a program whose tracer is stopped. None of them is lost."""
     stuck, client = own_actor("stuck"), own_actor("self")
     stuck("listener = listen(80, backlog=64); heard = []")

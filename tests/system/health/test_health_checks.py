@@ -13,7 +13,7 @@ from system.health.pools import QUICK, Start, await_states, heard, restart, site
 
 
 @pytest.mark.parametrize("transport", ["auto", "tcp"])
-def test_what_fails_is_passed_over_unless_all_fail(shared: Switch, actor: Start, transport: str) -> None:
+def test_unhealthy_instances_are_skipped_unless_all_are_unhealthy(shared: Switch, actor: Start, transport: str) -> None:
     name, options = f"web-{transport}", ["--health", "http:/are you well", "--transport", transport, *QUICK]
     one, two = (site(actor(name, tags=["group=1"], options=options), label) for label in "ab")
     client = taught(actor(tags=["group=1"]))
@@ -52,7 +52,7 @@ RIGHTS = (
 )
 
 
-def test_a_command_has_what_the_program_has_and_ends_with_it(shared: Switch, actor: Start) -> None:
+def test_a_check_command_has_the_programs_rights_and_ends_with_it(shared: Switch, actor: Start) -> None:
     command = f"cmd:({RIGHTS}) >new; echo $PPID >runner; mv new rights; sleep 1000"
     server = actor("same", options=["--health", command, "--health-timeout", "1000"])
     wait_until((shared.work / "rights").exists, shared.describe)
@@ -113,7 +113,7 @@ def test_a_slow_instance_gets_no_more_than_the_others_have_open(shared: Switch, 
     assert client("labels('slow', 6)") == "bbbbbb"
 
 
-def test_states_and_checks_outlive_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
+def test_states_and_checks_survive_restarts_of_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
     checked = site(own_actor("web", options=["--health", "cmd:test -e well", *QUICK]), "a")
     drained, client = site(own_actor("web"), "b"), taught(own_actor())
     switch.cli("drain", "--pid", str(drained.pid))

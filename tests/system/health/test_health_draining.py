@@ -55,7 +55,7 @@ def test_a_rolling_replacement_loses_no_request(shared: Switch, actor: Start, ke
     assert set(client("load.stop()")) == set("abcn")
 
 
-def test_stop_says_what_is_left_and_undrain_brings_it_back(shared: Switch, actor: Start) -> None:
+def test_stop_reports_what_remains_and_undrain_restores_it(shared: Switch, actor: Start) -> None:
     site(actor("stubborn"), "a")("signal.signal(signal.SIGTERM, signal.SIG_IGN)")
     assert "has not exited" in shared.control("stop", "stubborn", "--drain=0", "--timeout=0", status=1).stderr
     await_states(shared, "stubborn", "stopping", reason="it got SIGTERM")
@@ -65,7 +65,7 @@ def test_stop_says_what_is_left_and_undrain_brings_it_back(shared: Switch, actor
 
 
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-root"], ids=str)
-def test_a_user_has_no_say_over_others_programs_or_the_host(switch: Switch, own_actor: Start) -> None:
+def test_a_user_cannot_drain_or_stop_others_programs_or_the_host(switch: Switch, own_actor: Start) -> None:
     roots = site(own_actor("roots", user=modes.MYSELF), "a")
     for words, why in (
         (["drain", "roots"], "a program of user 0"),
@@ -85,7 +85,7 @@ def test_no_process_of_the_switchs_own_namespace_is_stopped() -> None:
     assert child.returncode == 0
 
 
-def test_mistakes_get_one_sentence(shared: Switch) -> None:
+def test_mistakes_get_a_one_line_error(shared: Switch) -> None:
     for words, status, said in (
         ("stop", 2, "`appswitch down` stops the switch"),
         ("stop 7", 2, "--program 7"),
@@ -111,7 +111,7 @@ def test_hash_keeps_a_client_with_one_instance(actor: Start) -> None:
 
 
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
-def test_least_connections_sees_what_is_open_and_what_was_closed(shared: Switch, actor: Start, transport: str) -> None:
+def test_least_connections_tracks_opened_and_closed_connections(shared: Switch, actor: Start, transport: str) -> None:
     name, options = f"least-{transport}", ["--balance", "least-connections", "--transport", transport]
     site(actor(name, options=options), "a")
     client = taught(actor())

@@ -17,7 +17,7 @@ def await_both(host: Host, name: str, *states: str) -> None:
         await_states(host, name, *states, port=port)
 
 
-def test_what_fails_is_passed_over_on_all_hosts(pair: Hosts, actor_on: Start) -> None:
+def test_unhealthy_instances_are_skipped_on_all_hosts(pair: Hosts, actor_on: Start) -> None:
     options = ["--health", "http", "--balance", "spread", *QUICK]
     ill, _ = (site(actor_on(host, "web", options=options), str(host.number)) for host in pair)
     clients = {host: taught(actor_on(host)) for host in pair}
@@ -81,7 +81,7 @@ def test_least_connections_counts_those_to_other_hosts(pair: Hosts, actor_on: St
     assert client("''.join(map(get, second))") == "111111"
 
 
-def test_one_that_refused_is_not_tried_by_each_connect(pair: Hosts, actor_on: Start) -> None:
+def test_an_instance_that_refused_is_not_retried_by_every_connect(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     for label in "ab":
         site(actor_on(two, "barred"), label)
@@ -92,7 +92,7 @@ def test_one_that_refused_is_not_tried_by_each_connect(pair: Hosts, actor_on: St
     two.namespace.pass_all()
 
 
-def test_the_released_version_reaches_what_is_stalled_and_not_what_is_drained(
+def test_the_released_version_reaches_stalled_but_not_drained_instances(
     hosts: Callable[..., Hosts], actor_on: Start, appswitch_command: Callable[[Person], Path], public: Path
 ) -> None:
     new, old = lab = hosts(2)
@@ -113,7 +113,7 @@ def test_the_released_version_reaches_what_is_stalled_and_not_what_is_drained(
     wait_until(lambda: f"{name_of(old)}: its version" in new.control("stop", "job", status=1).stderr, new.describe)
 
 
-def test_a_user_has_no_more_say_on_another_host(hosts: Callable[..., Hosts], actor_on: Start) -> None:
+def test_a_user_has_no_more_rights_on_another_host(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up("--socket-mode", "0666")
     actor_on(two, "roots")("l = listen(80)")

@@ -10,7 +10,7 @@ from system.health.pools import await_states, restart
 
 
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name != "user-root"], ids=str)
-def test_they_refuse_until_undrain(hosts, actor_on, mode):
+def test_real_ports_refuse_connections_until_undrain(hosts, actor_on, mode):
     here, there = hosts(2, mode=mode)
     here.up("--node-interface", "eth0", "--workers", "1")
     server = actor_on(here, "stubborn")

@@ -21,7 +21,7 @@ CHILD = "sh -c 'echo ready; exec sleep 600'"
         pytest.param(f"unshare --user --net {CHILD}; :", id="nested namespace"),
     ],
 )
-def test_what_a_wrapper_leaves_behind_is_ended(shared: Switch, script: str) -> None:
+def test_processes_left_by_a_wrapper_are_ended(shared: Switch, script: str) -> None:
     program = shared.run(["sh", "-c", script], name="wrapped")
     program.wait_output("ready")
     os.killpg(program.pid, signal.SIGSTOP)

@@ -29,7 +29,7 @@ def test_any_calls(bench: Bench, rng: random.Random, count: int) -> None:
     bench.play([*service(rng, arena), *(step(rng, arena) for _ in range(count))])
 
 
-def test_descriptors_come_back(bench: Bench) -> None:
+def test_no_descriptors_leak(bench: Bench) -> None:
     for seed in range(20):
         play(bench, seed, 60)
     # what a warm worker keeps: sockets to ask the kernel with

@@ -44,7 +44,7 @@ def test_a_flood_of_calls(switch: Switch, acting: Start, hostile: Callable[[str]
 
 @root
 @pytest.mark.parametrize("mode", [MODES[2]], ids=str)
-def test_a_user_has_so_many_programs_and_listeners(new_switch: Callable[..., Switch], acting: Start) -> None:
+def test_programs_and_listeners_per_user_are_limited(new_switch: Callable[..., Switch], acting: Start) -> None:
     switch = new_switch()
     switch.up("--per-user", "2")
     other = acting(switch, ip=SERVICE[0], user=MODES[0].program_owner)

@@ -42,7 +42,9 @@ def natively(lies: Path, python: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("mode", [MODES[1]], ids=str)
-def test_lies(switch: Switch, lies: Path, python: str, natively: dict[str, Any]) -> None:
+def test_invalid_arguments_get_the_kernels_errors(
+    switch: Switch, lies: Path, python: str, natively: dict[str, Any]
+) -> None:
     program = switch.run([python, "-S", lies, str(TIMES)], ip="10.99.0.1", stdin=subprocess.PIPE)
     found = json.loads(program.wait_output(r"\{.*\}\n").group())
     changing = "while memory comes and goes"

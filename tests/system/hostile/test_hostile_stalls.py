@@ -110,7 +110,7 @@ def test_one_program_s_stalled_calls(
     assert client("old.recv(5).decode()") == "hello"
 
 
-def test_who_is_connected_to_by_a_worker_that_is_held_up_goes_on(
+def test_a_server_continues_while_its_clients_worker_is_stalled(
     root_switch: Callable[..., Switch], acting: Start, hostile: Callable[[str], Path]
 ) -> None:
     """The connection lies in the server's queue, and the worker that made it does not say what it is."""

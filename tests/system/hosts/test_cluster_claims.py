@@ -81,7 +81,7 @@ def colliding(network: str) -> tuple[str, str]:
     raise AssertionError("no collision in so small a range")
 
 
-def test_two_names_made_into_one_address_are_told_apart_everywhere(hosts: Make, actor_on: Start) -> None:
+def test_two_colliding_names_are_kept_apart_on_all_hosts(hosts: Make, actor_on: Start) -> None:
     network = "10.88.0.0/22"
     one, two, three = lab = hosts(3)
     one.up("--node-interface", "eth0", "--range", network)
@@ -103,7 +103,7 @@ def test_two_names_made_into_one_address_are_told_apart_everywhere(hosts: Make, 
         assert [heard(client, name) for name in (first, second)] == ["first", "second"]
 
 
-def test_a_router_that_is_killed_makes_no_row_blink_and_cuts_nothing(hosts: Make, actor_on: Start) -> None:
+def test_killing_the_router_drops_no_row_and_no_connection(hosts: Make, actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()  # with the usual timings: by the fast ones a router that has to wait for its turn is soon thought dead
     server, client = actor_on(one, "web"), actor_on(two)
@@ -140,7 +140,7 @@ def test_a_router_that_is_killed_makes_no_row_blink_and_cuts_nothing(hosts: Make
     assert actor_on(one)("hear('late', 80)") == "meanwhile"
 
 
-def test_a_switch_that_is_told_to_end_leaves_at_once(hosts: Make, actor_on: Start) -> None:
+def test_a_terminated_switch_leaves_the_cluster_immediately(hosts: Make, actor_on: Start) -> None:
     """SIGTERM, and the LAN's slow timings: it is not taken for dead after a while, it says so."""
     one, two = hosts(2)
     one.up("--node-interface", "eth0")

@@ -40,7 +40,7 @@ def nothing_is_left(host: Host) -> None:
 
 
 @pytest.mark.parametrize("mode", MODES[:2], ids=str)
-def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
+def test_a_token_is_enough_to_join(hosts: Make, mode: Mode) -> None:
     """Root's switches and an ordinary user's alike."""
     one, two, three = lab = hosts(3, mode=mode)
     token = cluster(lab)
@@ -92,7 +92,7 @@ def test_one_string_is_all_that_a_host_needs(hosts: Make, mode: Mode) -> None:
     await_members([one, two, three])
 
 
-def test_a_switch_that_goes_down_comes_back_to_its_cluster_and_one_that_leaves_does_not(hosts: Make) -> None:
+def test_a_switch_rejoins_after_down_but_not_after_leave(hosts: Make) -> None:
     one, two = lab = hosts(2)
     cluster(lab)
     name = next(row["name"] for row in members(two) if row["own"])
@@ -110,7 +110,7 @@ def test_a_switch_that_goes_down_comes_back_to_its_cluster_and_one_that_leaves_d
     assert members(two) == []
 
 
-def test_the_first_of_a_cluster_comes_back_while_it_is_the_last(hosts: Make) -> None:
+def test_a_cluster_restarts_after_all_members_were_down(hosts: Make) -> None:
     """Nobody is there to take it back: it waits, and the cluster is the same."""
     one, two = lab = hosts(2)
     token = cluster(lab)
@@ -126,7 +126,7 @@ def test_the_first_of_a_cluster_comes_back_while_it_is_the_last(hosts: Make) -> 
     await_members([one, two])
 
 
-def test_up_joins_only_when_it_says_so_and_says_why_not(hosts: Make) -> None:
+def test_up_reports_why_a_join_failed(hosts: Make) -> None:
     one, two, three = hosts(3)
     one.up(*NODE)
     good = tokens.decode(str(one.cli("token")))
@@ -173,7 +173,7 @@ def test_a_name_belongs_to_one_host(hosts: Make) -> None:
     assert sorted(row["name"] for row in members(one)) == ["elsewhere", "here", "there"]
 
 
-def test_settings_that_no_cluster_can_have(hosts: Make) -> None:
+def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
     one, two = hosts(2)
     for words, sentence in (
         (("--node-interface", "eth7"), "there is no interface eth7 with an address: choose one of lo, eth0"),

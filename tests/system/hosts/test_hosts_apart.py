@@ -61,7 +61,7 @@ def test_a_partition_heals(hosts: Callable[..., Hosts], actor_on: Start) -> None
     assert actor_on(one)("[hear(f'web-{n}', 80) for n in (1, 2, 3)]") == ["kept"] * 3
 
 
-def test_established_connections_live_through_it_all(hosts: Callable[..., Hosts], actor_on: Start) -> None:
+def test_established_connections_survive_all_failures(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     lab.up()
     server, client = actor_on(two, "web"), actor_on(one)

@@ -266,7 +266,7 @@ def test_both_sides_apply_the_policy(a: Host, b: Host, actor_on: Start) -> None:
 # lives of workers and hosts --------------------------------------------------------------------------------
 
 
-def test_a_connection_outlives_the_workers(a: Host, b: Host, actor_on: Start) -> None:
+def test_a_connection_survives_the_workers(a: Host, b: Host, actor_on: Start) -> None:
     server, client = actor_on(b, "lasting"), actor_on(a)
     server("l = listen(80)")
     carry(b, a)

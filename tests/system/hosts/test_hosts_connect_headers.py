@@ -76,7 +76,7 @@ def counted(here: Host) -> Callable[[], dict[str, int]]:
     return look
 
 
-def test_a_good_header_and_what_follows_it_to_the_byte(
+def test_data_after_a_valid_header_arrives_intact(
     caller: Caller, row: Service, server: Actor, counted: Counted
 ) -> None:
     sock = caller.send(row, caller.header(row, client=("100.64.9.9", 4444), tags=(("a", "b"),)) + b"all of this")
@@ -215,7 +215,7 @@ def test_a_stalled_header_is_closed_after_a_while(giving: Giving) -> None:
     wait_until(lambda: counters(here)["header_timeout"] == 4, lambda: f"four, not {counters(here)}")
 
 
-def test_stalled_headers_delay_nobody_and_of_too_many_the_oldest_is_closed(giving: Giving) -> None:
+def test_stalled_headers_block_nothing_and_the_oldest_is_evicted(giving: Giving) -> None:
     here, caller, row = giving(3600)
     headers = [caller.header(row) for _ in range(arrivals.MAX_HEADERLESS + 1)]
     with contextlib.ExitStack() as stack:
@@ -303,7 +303,7 @@ def test_after_too_many_senders_an_epoch_ends(hosts: Callable[..., Hosts], actor
     assert counters(here)["header_stale"] == 1
 
 
-def test_a_real_port_and_what_came_to_it_outlive_the_worker(
+def test_a_real_port_and_its_connections_survive_the_worker(
     here: Host, caller: Caller, row: Service, server: Actor, counted: Counted
 ) -> None:
     """While there is none connections wait; the next one knows which headers have been used."""

@@ -143,7 +143,7 @@ def test_a_network_that_drops_syns_with_data_is_detected(ab: Hosts, actor_on: St
     assert counters(b)["arrived"] - before[1] == connects
 
 
-def test_one_lost_syn_is_not_taken_for_that(ab: Hosts, actor_on: Start) -> None:
+def test_one_lost_syn_is_not_taken_for_a_network_that_drops_syn_data(ab: Hosts, actor_on: Start) -> None:
     a, b = ab
     serve(b, actor_on)
     carry(b, a)
@@ -322,7 +322,9 @@ def test_two_that_are_gone_are_passed_over(ab: Hosts, gone_client: Actor, vip: s
         assert gone_client("read_all(s)") == "here"
 
 
-def test_all_that_refuse_give_the_error_of_the_last(ab: Hosts, gone_client: Actor, vip: str, way: str) -> None:
+def test_the_last_error_is_returned_when_all_instances_refuse(
+    ab: Hosts, gone_client: Actor, vip: str, way: str
+) -> None:
     a, b = ab
     for name in GONE_FIRST:
         put(a, name, [remote_row(vip, 80, refusing(b), host=name)])

@@ -10,9 +10,7 @@ from system.service.acting import Actor
 Start = Callable[..., Actor]
 
 
-def test_a_client_of_the_network_gets_to_what_was_published_and_to_nothing_else(
-    hosts: Callable[..., Hosts], actor_on: Start
-) -> None:
+def test_an_outside_client_reaches_only_published_ports(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     lab = hosts(2)
     gateway, outside = lab
     gateway.up("--node-interface", "eth0")  # so that its real ports are on the network too

@@ -56,7 +56,7 @@ def test_connections_whose_header_is_incomplete(lab, actor_on):
 
 
 @pytest.mark.parametrize("port", ["real", "published"])
-def test_connections_that_wait_for_room(lab, actor_on, port):
+def test_connections_that_wait_for_queue_space(lab, actor_on, port):
     here, there = lab
     server, caller = actor_on(here, "server", options=["--expose", f"{here.address}:8080:80"]), Caller(there)
     server("l = listen(80, backlog=0)")

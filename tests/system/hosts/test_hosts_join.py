@@ -100,7 +100,7 @@ def test_a_stranger_is_refused_and_counted(
     assert list(states(one)) == [one.address]
 
 
-def test_what_is_said_among_members_is_sealed(hosts: Callable[..., Hosts], actor_on: Start) -> None:
+def test_gossip_between_members_is_encrypted(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two = lab = hosts(2)
     # Everything that reaches the first host, as on the wire.
     wire = one.namespace.call(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)))
@@ -123,7 +123,7 @@ def test_what_is_said_among_members_is_sealed(hosts: Callable[..., Hosts], actor
         assert word not in heard
 
 
-def test_hosts_that_know_each_other_compare_and_do_not_tell_all(hosts: Callable[..., Hosts]) -> None:
+def test_joined_hosts_compare_digests_instead_of_full_states(hosts: Callable[..., Hosts]) -> None:
     lab = hosts(2)
     lab.up()
 

@@ -112,7 +112,7 @@ def test_a_key_is_changed_under_load_and_over_restarts(hosts: Callable[..., Host
     lab.await_members()
 
 
-def test_a_host_that_missed_it_is_named_and_learns_of_it_when_it_comes_back(hosts: Callable[..., Hosts]) -> None:
+def test_a_host_that_missed_a_key_change_is_named_and_catches_up(hosts: Callable[..., Hosts]) -> None:
     one, two, three = lab = hosts(3)
     lab.up()
     old = primary(one)
@@ -153,7 +153,7 @@ def test_a_host_that_missed_it_is_named_and_learns_of_it_when_it_comes_back(host
     lab.await_members()
 
 
-def test_another_key_comes_before_one_is_worn_out(hosts: Callable[..., Hosts], actor_on: Start) -> None:
+def test_a_key_is_rotated_before_its_usage_limit(hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three = lab = hosts(3)
     one.up("--node-interface", "eth0", "--timings", "local")
     first = one.token()
@@ -187,7 +187,7 @@ def remembered(host: Host) -> dict[str, Any]:
     return found
 
 
-def test_who_may_and_what_is_said_otherwise(hosts: Callable[..., Hosts]) -> None:
+def test_key_command_permissions_errors_and_output(hosts: Callable[..., Hosts]) -> None:
     [one] = hosts(1)
     one.up()
     assert "is not in a cluster" in refused(one, "list")

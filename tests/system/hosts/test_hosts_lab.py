@@ -32,7 +32,7 @@ def hears(host: Host, other: Host, patience: float = 0.5) -> bool:
             return False
 
 
-def test_hosts_hear_each_other_unless_cut_off(hosts: Callable[..., Hosts]) -> None:
+def test_hosts_reach_each_other_unless_cut_off(hosts: Callable[..., Hosts]) -> None:
     one, two, three = lab = hosts(3, networks=2)
     assert all(hears(*pair, DEADLINE) for pair in ((one, two), (two, one), (three, one)))
 

@@ -94,7 +94,7 @@ def test_a_new_cluster_takes_another_range_and_all_hosts_have_it(hosts: Callable
             two.up()
 
 
-def test_a_cluster_that_is_there_keeps_its_range_and_the_hosts_own_addresses_are_reached(
+def test_an_existing_cluster_keeps_its_range_and_host_addresses_work(
     hosts: Callable[..., Hosts], udp_on: Start
 ) -> None:
     one, two, three = lab = hosts(3)

@@ -100,7 +100,7 @@ def test_options_and_the_drain_survive_until_they_are_turned_off(hosts: Make, py
     assert set(saved(host)["options"]) == {"egress", "metrics"}
 
 
-def test_what_cannot_be_saved_is_not_reported_as_done(hosts: Make) -> None:
+def test_a_failed_save_is_not_reported_as_success(hosts: Make) -> None:
     one, two = lab = hosts(2)
     one.up(*NODE)
     token = one.token()

@@ -114,7 +114,7 @@ def test_an_authentic_header_gets_in(target: Target) -> None:
         ("denied", "denied"),
     ],
 )
-def test_a_bad_header_does_not(target: Target, name: str, counter: str) -> None:
+def test_a_bad_header_is_refused(target: Target, name: str, counter: str) -> None:
     good = target.header(tags=GOOD)
     changed = bytearray(good)
     changed[20] ^= 1  # of the source address
@@ -148,7 +148,7 @@ def _read(good: bytes, target: Target) -> Header:
     return Header(pack("10.9.9.1"), 40000, pack("10.9.9.9"), 80, GOOD, row.instance, row.epoch, b"otherkey", 1)
 
 
-def test_a_header_of_an_earlier_life_of_the_listener(target: Target) -> None:
+def test_a_header_for_an_earlier_incarnation_of_the_listener(target: Target) -> None:
     old = target.header(tags=GOOD)
     target.server("l.close(); l = listen(80)")
     before = target.counted("header_misdirected") + target.counted("header_stale")
@@ -161,7 +161,7 @@ def test_a_header_of_an_earlier_life_of_the_listener(target: Target) -> None:
     wait_until(lambda: counted() == before + 1, lambda: f"one more than {before}: {counted()}")
 
 
-def test_who_stalls_in_a_header_delays_nobody(target: Target) -> None:
+def test_a_stalled_header_delays_no_other_client(target: Target) -> None:
     part = target.header(tags=GOOD)[:30]
     stalled = [target.connect(part if number % 2 else b"") for number in range(300)]
     try:

@@ -98,7 +98,7 @@ def test_agents_and_switches_see_each_other_live_die_and_leave(
 
 
 @encrypted
-def test_each_asks_the_others_for_one_that_it_does_not_hear(serf: Serf, hosts: Callable[..., Hosts]) -> None:
+def test_agents_and_switches_probe_indirectly_for_each_other(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two, three, four = hosts(4)
     one.up("--node-interface", "eth0", "--serf", serf.setting)
     two.up("--join", one.token(), "--serf", serf.setting)
@@ -208,7 +208,7 @@ def test_serf_keys_changes_the_key_on_switches_too(serf: Serf, hosts: Callable[.
 
 
 @plain
-def test_what_serf_says_has_no_weight_in_the_cluster(serf: Serf, hosts: Callable[..., Hosts], actor_on: Start) -> None:
+def test_serf_messages_do_not_affect_the_cluster(serf: Serf, hosts: Callable[..., Hosts], actor_on: Start) -> None:
     one, two, three, four = hosts(4)
     one.up("--node-interface", "eth0", "--serf", "plain")
     two.up("--join", one.token(), "--serf", "plain")
@@ -251,7 +251,7 @@ def test_over_ipv6(serf: Serf, hosts: Callable[..., Hosts]) -> None:
 
 
 @encrypted
-def test_settings_and_what_is_said_of_wrong_ones(serf: Serf, hosts: Callable[..., Hosts]) -> None:
+def test_settings_and_their_error_messages(serf: Serf, hosts: Callable[..., Hosts]) -> None:
     one, two = hosts(2)
     shown = json.loads(one.control("config", "show", "--serf", serf.setting, "-o", "json", status=0).stdout)
     found = {row["name"]: (row["value"], row["from"]) for row in shown}

@@ -109,7 +109,7 @@ def test_a_non_blocking_connect_is_as_natively(pair: Hosts, actor_on: Start) -> 
     assert client("[(fd == t.fileno(), flags) for fd, flags in e.poll(TIMEOUT)]") == [[True, 4]]
 
 
-def test_what_is_not_served_is_refused_at_once(pair: Hosts, actor_on: Start) -> None:
+def test_an_unserved_port_is_refused_immediately(pair: Hosts, actor_on: Start) -> None:
     one, two = pair
     server, client = actor_on(two, "closed", ip="10.9.8.9"), actor_on(one)
     server("l = listen(80)")

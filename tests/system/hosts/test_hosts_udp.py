@@ -83,7 +83,7 @@ def test_a_server_may_answer_from_another_port(
         assert server("[d.decode(), again == peer]") == [f"ack data {number}", True]
 
 
-def test_an_answer_from_another_port_finds_the_one_that_asked(pair: Hosts, udp_on: Start) -> None:
+def test_an_answer_from_another_port_reaches_the_right_client(pair: Hosts, udp_on: Start) -> None:
     """Of several under one virtual IP, with the same port bound."""
     here, there = pair
     server = udp_on(there, "far-answering")
@@ -135,7 +135,7 @@ LONGEST_TAGS = [f"{letter}={letter * 253}" for letter in "abcd"]
     ],
     ids=["v4", "longest-tags", "v6"],
 )
-def test_the_longest_arrive(
+def test_the_largest_datagrams_arrive(
     pair: Hosts, udp_on: Start, server_ip: str, client_ip: str, tags: list[str], sizes: tuple[int, ...]
 ) -> None:
     """Also those that go in two parts, and by IPv6 those that the program's kernel has cut up."""
@@ -150,15 +150,15 @@ def test_the_longest_arrive(
         assert client("comes_back(c, data.encode())"), size
 
 
-def test_the_longest_arrive_by_veth_pairs(hosts: Callable[..., Hosts], udp_on: Start) -> None:
+def test_the_largest_datagrams_arrive_over_veth_pairs(hosts: Callable[..., Hosts], udp_on: Start) -> None:
     """These take no packet that is longer than their MTU."""
     lab = hosts(2, env={"APPSWITCH_WITHOUT": "tun"})
     lab.up()
-    test_the_longest_arrive(lab, udp_on, "2001:db8:40:4::1", "2001:db8:40:4::2", [], (65487, 65488, 65527))
+    test_the_largest_datagrams_arrive(lab, udp_on, "2001:db8:40:4::1", "2001:db8:40:4::2", [], (65487, 65488, 65527))
 
 
 @pytest.mark.parametrize(("server_ip", "client_ip"), [("10.40.2.1", "10.40.2.2"), ("2001:db8:40:2::1", "10.40.2.2")])
-def test_a_batch_is_cut_on_its_way(pair: Hosts, udp_on: Start, server_ip: str, client_ip: str) -> None:
+def test_a_batch_is_segmented_between_hosts(pair: Hosts, udp_on: Start, server_ip: str, client_ip: str) -> None:
     """UDP_SEGMENT (udp(7)): a datagram to another host is one, also for a socket that would take a batch whole."""
     here, there = pair
     server = udp_on(there, ip=server_ip)
@@ -218,7 +218,7 @@ def test_twins_on_two_hosts_may_use_one_port(pair: Hosts, udp_on: Start) -> None
 
 
 @pytest.mark.parametrize("side", [0, 1], ids=["client's", "server's"])
-def test_a_relay_that_dies_is_no_end(pair: Hosts, udp_on: Start, side: int) -> None:
+def test_udp_survives_the_death_of_a_relay(pair: Hosts, udp_on: Start, side: int) -> None:
     here, there = pair
     name = f"far-survivor-{side}"
     server = udp_on(there, name)
@@ -240,7 +240,7 @@ s.settimeout(None); threading.Thread(target=serve, daemon=True).start()
     assert server("len(seen)") == 1, "it is the same client to the server"
 
 
-def test_what_no_host_of_the_cluster_sent_is_dropped_and_counted(pair: Hosts, udp_on: Start) -> None:
+def test_datagrams_from_outside_the_cluster_are_dropped_and_counted(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, ip="10.40.9.9", tags=["group=1"])
     server("heard = []; s = udp(4000)")

@@ -53,7 +53,7 @@ def test_a_port_that_the_kernel_chose_is_reached_without_a_row(pair: Hosts, udp_
     assert client(f"ask('{ip}', 9)") == "ECONNREFUSED"
 
 
-def test_what_is_sent_before_the_answer_arrives_whole_and_in_order(pair: Hosts, udp_on: Start) -> None:
+def test_datagrams_sent_during_a_lookup_arrive_intact_and_in_order(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, "ask-many")
     known(here, "ask-many")
@@ -108,7 +108,7 @@ def once():
     assert client("[once() for _ in range(100)]") == ["?"] * 100
 
 
-def test_policy_is_asked_there(pair: Hosts, udp_on: Start) -> None:
+def test_the_remote_host_checks_the_policy(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, "ask-guarded", tags=["group=1"])
     server("s = udp(0); echo(s)")
@@ -125,7 +125,7 @@ def test_policy_is_asked_there(pair: Hosts, udp_on: Start) -> None:
     }
 
 
-def test_of_many_hosts_the_one_that_has_the_port_gets_it(trio: Hosts, udp_on: Start) -> None:
+def test_a_datagram_goes_to_the_host_that_has_the_port(trio: Hosts, udp_on: Start) -> None:
     here, *others = trio
     servers = [udp_on(host, "ask-spread") for host in (here, *others)]
     with table_of(here) as table:
@@ -144,7 +144,7 @@ def test_of_many_hosts_the_one_that_has_the_port_gets_it(trio: Hosts, udp_on: St
         assert client(f"ask('{vip}', {port})") == str(number)
 
 
-def test_conversations_without_a_row_outlive_their_relays(pair: Hosts, udp_on: Start) -> None:
+def test_conversations_without_a_row_survive_their_relays(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, "ask-survivor")
     server("s = udp(0); echo(s)")

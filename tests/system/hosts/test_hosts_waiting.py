@@ -31,7 +31,7 @@ def test_a_connect_is_held_until_its_service_comes(trio: Hosts, actor_on: Start)
     assert [client.end() for client in early] == ["at last"] * 3
 
 
-def test_who_does_not_wait_is_refused(trio: Hosts, actor_on: Start) -> None:
+def test_a_client_without_wait_for_is_refused(trio: Hosts, actor_on: Start) -> None:
     one, two, _ = trio
     server = actor_on(two, "known")
     server("l = listen(81)")
@@ -41,7 +41,7 @@ def test_who_does_not_wait_is_refused(trio: Hosts, actor_on: Start) -> None:
     assert actor_on(one, options=["--wait-for", "other:80"])("outcome('known', 80)") == "ECONNREFUSED"
 
 
-def test_what_one_host_has_just_begun_to_serve_another_reaches_at_once(trio: Hosts, actor_on: Start) -> None:
+def test_a_new_listener_is_reachable_from_another_host_immediately(trio: Hosts, actor_on: Start) -> None:
     one, two, _ = trio
     server, client = actor_on(two, "callee"), actor_on(one)
     server("greet(listen(79), 'first')")
@@ -53,9 +53,7 @@ def test_what_one_host_has_just_begun_to_serve_another_reaches_at_once(trio: Hos
 
 
 @pytest.mark.parametrize("blocking", [True, False])
-def test_news_that_are_late_are_waited_for_when_somebody_is_known_to_listen(
-    trio: Hosts, actor_on: Start, blocking: bool
-) -> None:
+def test_a_connect_waits_for_the_late_row_of_a_known_listener(trio: Hosts, actor_on: Start, blocking: bool) -> None:
     one, two, _ = trio
     name = f"late-{int(blocking)}"
     server, client = actor_on(two, name), actor_on(one)
@@ -97,7 +95,7 @@ def test_a_non_blocking_connect_does_not_wait_for_the_other_host(trio: Hosts, ac
     ]
 
 
-def test_where_nobody_listens_each_connect_asks_anew(trio: Hosts, actor_on: Start) -> None:
+def test_each_connect_to_an_unserved_port_asks_again(trio: Hosts, actor_on: Start) -> None:
     one, two, _ = trio
     server, client = actor_on(two, "asked"), actor_on(one)
     server("l = listen(79)")

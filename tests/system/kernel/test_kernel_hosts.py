@@ -61,7 +61,7 @@ def test_cut_tells_apart_the_programs_of_one_virtual_host(pair, kernel_on, udp_o
         apply(one, "default = 'group'\n")
 
 
-def test_each_reaches_each(pair, kernel_on, udp_on):
+def test_programs_of_each_generator_reach_each_other(pair, kernel_on, udp_on):
     one, two = pair
     servers = {"k": kernel_on(two, "k", ip="10.9.0.1"), "s": udp_on(two, "s"), "k6": kernel_on(two, "k6", ip="fd09::1")}
     for server in servers.values():

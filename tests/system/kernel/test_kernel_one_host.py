@@ -248,7 +248,7 @@ def test_stop_waits_for_a_connection(host, kernel_on):
     assert (server.program.wait(), stop.wait()) == (-15, 0)
 
 
-def test_a_tag_holds_at_once_and_cut_ends_connections(host, kernel_on, udp_on):
+def test_a_tag_applies_immediately_and_cut_ends_connections(host, kernel_on, udp_on):
     servers = {name: make(host, name) for name, make in (("k", kernel_on), ("s", udp_on))}
     clients = [kernel_on(host, "one"), udp_on(host, "two")]
     bystander = kernel_on(host, "kept")
@@ -311,7 +311,7 @@ def test_cut_lists_the_queued_requests_that_it_cannot_discard(host, kernel_on, u
         apply(host, "default = 'group'\n")
 
 
-def test_who_may_use_it(host, kernel_on, python):
+def test_the_generator_requires_root_and_the_switchs_namespace(host, kernel_on, python):
     user = modes.MODES[2].program_owner
     refused = host.check(["true"], options=KERNEL, user=user, status=125)
     assert "only root can use --generator kernel" in refused.stderr

@@ -15,14 +15,14 @@ def found(action: str, calls: list[str]) -> list[str]:
 
 
 @pytest.mark.parametrize("user", [False, True])
-def test_each_that_is_refused_is_told(user: bool) -> None:
+def test_each_refused_call_is_reported(user: bool) -> None:
     assert in_child(access.refused, drop=user) == []
     for name in CALLS[1:]:
         assert in_child(found, "errno", [name], drop=user) == [name]
     assert in_child(found, "errno", CALLS, drop=user) == CALLS
 
 
-def test_without_user_namespaces_nothing_is_said_of_them() -> None:
+def test_nothing_is_reported_without_user_namespaces() -> None:
     def look() -> list[str]:
         features.leave_out(features.USER_NAMESPACES)
         return found("errno", CALLS)

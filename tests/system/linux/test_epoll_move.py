@@ -60,7 +60,7 @@ def test_the_new_file_reports_and_our_own_numbers_stay(program: tuple[select.epo
 _OPEN = "import sys; from appswitch.table.store import Table as T; T(sys.argv[1]).close()"
 
 
-def test_the_table_s_locks_outlive_a_move_at_its_number(
+def test_the_tables_locks_survive_a_move_at_its_descriptor_number(
     program: tuple[select.epoll, int, int], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Closing any descriptor of a file gives up all record locks on it (fcntl(2)); LMDB trusts in one."""

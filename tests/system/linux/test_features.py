@@ -16,7 +16,7 @@ def _afterwards_all_again() -> Iterator[None]:
     pidfd._has_thread_pidfds = None
 
 
-def test_names_that_are_no_feature_are_refused() -> None:
+def test_unknown_feature_names_are_refused() -> None:
     features.leave_out(" tun,, landlock ")
     assert features.left_out(features.TUN)
     assert features.left_out(features.LANDLOCK)
@@ -25,7 +25,7 @@ def test_names_that_are_no_feature_are_refused() -> None:
     assert features.left_out(features.LANDLOCK), "nothing has changed"
 
 
-def test_what_this_kernel_has_is_not_missing() -> None:
+def test_available_features_are_not_reported_missing() -> None:
     """The suite runs where the needed ones are there: Linux 5.14 at least."""
     found = probe.missing()
     assert not [name for name in found if features.FEATURES[name].needed]
@@ -34,7 +34,7 @@ def test_what_this_kernel_has_is_not_missing() -> None:
 
 
 @pytest.mark.parametrize("name", features.FEATURES)
-def test_what_is_left_out_is_missing(name: str) -> None:
+def test_a_disabled_feature_is_reported_missing(name: str) -> None:
     there = set(probe.missing())
     if name == features.NOTIFY:
         there.discard(features.SYNC_WAKE_UP)  # it cannot be tried then
@@ -58,7 +58,7 @@ def test_a_flag_that_the_kernel_does_not_know_is_noticed(
     assert name in probe.missing()
 
 
-def test_children_may_be_ignored() -> None:
+def test_probing_works_with_sigchld_ignored() -> None:
     """As by a caller that lets the kernel reap them (SIG_IGN for SIGCHLD)."""
     before = signal.signal(signal.SIGCHLD, signal.SIG_IGN)
     try:
@@ -67,7 +67,7 @@ def test_children_may_be_ignored() -> None:
         signal.signal(signal.SIGCHLD, before)
 
 
-def test_without_pidfds_of_threads_the_process_is_named() -> None:
+def test_without_thread_pidfds_the_process_pidfd_is_used() -> None:
     features.leave_out(features.PIDFD_THREAD)
     handle = pidfd.open_thread(os.getpid())
     with open("/dev/null") as null:

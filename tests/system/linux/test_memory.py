@@ -16,7 +16,7 @@ def group(path: Path, limit: str, used: int, **stat: int) -> str:
     return str(path)
 
 
-def test_the_limits_of_all_groups_around_count(tmp_path: Path) -> None:
+def test_the_limits_of_all_ancestor_cgroups_count(tmp_path: Path) -> None:
     own, top = tmp_path / "own", tmp_path / "top"
     own.write_text("4:memory:/elsewhere\n0::/a.slice/b.service\n")
     top.mkdir()
@@ -25,7 +25,7 @@ def test_the_limits_of_all_groups_around_count(tmp_path: Path) -> None:
     assert groups(str(tmp_path / "none"), str(top)) == []
 
 
-def test_what_the_kernel_can_take_back_is_left(tmp_path: Path) -> None:
+def test_reclaimable_memory_counts_as_available(tmp_path: Path) -> None:
     machine = tmp_path / "meminfo"
     machine.write_text("MemTotal:    1024 kB\nMemFree:  1 kB\nMemAvailable:  512 kB\nHugePages_Total:       0\n")
     directories = [
@@ -38,7 +38,7 @@ def test_what_the_kernel_can_take_back_is_left(tmp_path: Path) -> None:
     assert found == [Headroom(MIB, MIB // 2), Headroom(100 * MIB, 31 * MIB), Headroom(100 * MIB, 0)]
 
 
-def test_a_tenth_is_to_be_left_but_not_of_much() -> None:
+def test_the_reserve_is_a_tenth_up_to_32_mib() -> None:
     assert first_low([Headroom(100 * MIB, 10 * MIB), Headroom(1 << 40, 32 * MIB)]) is None
     assert first_low([Headroom(1 << 40, 32 * MIB - 1)]) == Headroom(1 << 40, 32 * MIB - 1)
     assert first_low([Headroom(1 << 40, 1 << 39), Headroom(100 * MIB, 10 * MIB - 1)]) == Headroom(

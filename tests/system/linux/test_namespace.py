@@ -469,7 +469,7 @@ def _segmented() -> None:
 
 @pytest.mark.parametrize("case", CASES)
 @pytest.mark.parametrize("own", [V4, V6])
-def test_what_is_written_at_once_arrives(case: Case, own: str, child: Inside, folder: str) -> None:
+def test_a_packet_written_right_after_setup_arrives(case: Case, own: str, child: Inside, folder: str) -> None:
     """A new device and a new address take the kernel some work that it does later, unless one sees to it."""
     prepare(case, child, folder)
     assert child.call(_lost_of, 25, own, plan_for(case, folder, [own])) == 0
@@ -635,7 +635,7 @@ def _bind(address: str) -> int:
 
 
 @pytest.mark.parametrize("user", USERS)
-def test_tuning_of_the_host_is_taken_over(user: bool, child: Inside, folder: str) -> None:
+def test_the_hosts_sysctls_are_copied(user: bool, child: Inside, folder: str) -> None:
     if user:
         child.call(_drop)
     child.call(_tuned, user)
@@ -667,7 +667,7 @@ def test_resolv_conf_is_ours_there_and_untouched_here(user: bool, child: Inside,
     assert _text(folder + "/resolv.conf") == f"nameserver {RESOLVER}\n"
 
 
-def test_what_the_host_does_not_have_stays_missing(child: Inside, folder: str) -> None:
+def test_files_that_the_host_lacks_stay_missing(child: Inside, folder: str) -> None:
     if AS_ROOT:
         child.call(_drop)
     for name in ("RESOLV_CONF", "HOSTS"):
@@ -676,7 +676,7 @@ def test_what_the_host_does_not_have_stays_missing(child: Inside, folder: str) -
     assert sorted(os.listdir(folder)) == ["aside", "resolv.conf"]
 
 
-def test_a_link_is_covered_whatever_becomes_of_what_it_leads_to(child: Inside, folder: str) -> None:
+def test_a_symlink_stays_covered_when_its_target_is_replaced(child: Inside, folder: str) -> None:
     """As systemd-resolved has it, which replaces its file at each change."""
     os.symlink("stub", folder + "/link")
     if AS_ROOT:
@@ -696,7 +696,7 @@ def _set(name: str, value: object) -> None:
 
 
 @pytest.mark.parametrize("user", USERS)
-def test_the_hostname_leads_to_the_program(user: bool, child: Inside, folder: str) -> None:
+def test_the_hostname_resolves_to_the_program(user: bool, child: Inside, folder: str) -> None:
     before = _text("/etc/hosts")
     if user:
         child.call(_drop)
@@ -780,7 +780,7 @@ def test_without_ipv6_the_rest_works(child: Inside, folder: str) -> None:
     assert child.result() == (b"answer", "8.8.8.8")
 
 
-def test_an_ipv6_address_without_ipv6_is_refused_in_plain_words(child: Inside, folder: str) -> None:
+def test_an_ipv6_address_without_ipv6_gets_a_clear_error(child: Inside, folder: str) -> None:
     if AS_ROOT:
         child.call(_drop)
     child.call(_switch_ipv6_off)
@@ -814,7 +814,7 @@ def _read_only_sysctl() -> None:
 
 
 @pytest.mark.parametrize("user", USERS)
-def test_a_read_only_sysctl_stops_nobody(user: bool, child: Inside, folder: str) -> None:
+def test_a_read_only_sysctl_is_tolerated(user: bool, child: Inside, folder: str) -> None:
     if user:
         child.call(_drop)
     child.call(_read_only_sysctl)
@@ -831,7 +831,7 @@ def test_a_read_only_sysctl_stops_nobody(user: bool, child: Inside, folder: str)
     ],
     ids=["the resolver's address", "an address twice", "no resolver file"],
 )
-def test_a_bad_plan_is_refused_in_plain_words(
+def test_a_bad_plan_gets_a_clear_error(
     addresses: list[str], resolv_conf: str, number: int, sentence: str, child: Inside, folder: str
 ) -> None:
     if AS_ROOT:
@@ -872,7 +872,7 @@ def test_root_without_the_capability(child: Inside, folder: str) -> None:
     )
 
 
-def test_no_device_at_all_is_said_once_for_both(child: Inside, folder: str) -> None:
+def test_missing_tun_and_veth_are_reported_in_one_error(child: Inside, folder: str) -> None:
     if AS_ROOT:
         os.mkdir(folder + "/dev")
         child.call(_replace_tun, device.PACKET, folder + "/dev")

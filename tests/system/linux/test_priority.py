@@ -42,7 +42,7 @@ def test_root_has_a_larger_share_and_others_are_not_refused() -> None:
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_workers_have_it(switch: Switch) -> None:
+def test_workers_have_a_raised_priority(switch: Switch) -> None:
     """Beside programs that never sleep, who waits for a worker would wait for their turns, too."""
     [worker] = [row["pid"] for row in switch.cli("status", "-o", "json")["processes"] if row["role"] == "worker-0"]
     assert os.getsid(worker) == worker

@@ -45,7 +45,7 @@ def set_in_turn() -> list[Any]:
 
 
 @pytest.mark.parametrize("user", USERS)
-def test_what_is_set_is_there(user: bool) -> None:
+def test_rules_are_installed_as_set(user: bool) -> None:
     def work() -> list[Any]:
         namespace.enter(user=user)
         return set_in_turn()
@@ -60,7 +60,7 @@ def test_what_is_set_is_there(user: bool) -> None:
 
 
 @pytest.mark.parametrize("user", USERS)
-def test_what_failed_halfway_is_cleared_and_can_be_set_again(user: bool) -> None:
+def test_a_partial_failure_is_cleared_and_can_be_retried(user: bool) -> None:
     many = frozenset(RoutingRule(V4, 1000 + n, 1000 + n) for n in range(100))
 
     def work() -> list[Any]:
@@ -87,7 +87,7 @@ def test_what_failed_halfway_is_cleared_and_can_be_set_again(user: bool) -> None
     assert len(again[0]) == 101
 
 
-def test_nothing_is_waited_for() -> None:
+def test_setting_rules_never_blocks() -> None:
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_DGRAM)
     with ours, theirs:  # who has a copy of the socket may take the answers away, or send what is none
         rules = Rules(ours, used=True)
@@ -100,7 +100,7 @@ def test_nothing_is_waited_for() -> None:
 
 
 @pytest.mark.skipif(not AS_ROOT, reason="only root has what an ordinary user must not reach")
-def test_a_stranger_s_socket_sets_nothing_here() -> None:
+def test_another_users_socket_cannot_set_rules() -> None:
     def work() -> int | None:
         namespace.enter(user=False)
         before = shown()

@@ -34,7 +34,7 @@ def begin(netlink: socket.socket) -> None:
     netlink.send(netlink_frames.pack(sock_diag._SOCK_DIAG_BY_FAMILY, netlink_frames.DUMP, request, 1))
 
 
-def test_all_are_told(listeners: set[int]) -> None:
+def test_all_sockets_are_listed(listeners: set[int]) -> None:
     with sock_diag.open_socket() as netlink:
         assert listeners <= sock_diag.tcp_cookies(netlink)
         assert listeners <= sock_diag.tcp_cookies(netlink, sock_diag.LISTEN)
@@ -42,7 +42,7 @@ def test_all_are_told(listeners: set[int]) -> None:
 
 
 @pytest.mark.parametrize("reads", [0, 1])
-def test_all_are_told_where_another_has_died_while_it_asked(listeners: set[int], reads: int) -> None:
+def test_all_sockets_are_listed_after_another_reader_died_mid_query(listeners: set[int], reads: int) -> None:
     with sock_diag.open_socket() as netlink:
         begin(netlink)
         for _ in range(reads):

@@ -12,7 +12,7 @@ LOOPBACK = b"\x7f\0\0\1"
 
 
 @pytest.mark.parametrize("question", ["takes", "bound"])
-def test_the_end_of_a_socket_is_heard_by_whatever_question_comes_next(question: str) -> None:
+def test_any_query_notices_a_destroyed_socket(question: str) -> None:
     with sock_diag.open_socket() as netlink:
         diag, ended = UdpDiag(netlink), []
         diag.on_destroyed = lambda: ended.append(True)

@@ -47,20 +47,20 @@ def test_users_are_named_or_numbered(text: str, found: UserAccount) -> None:
         ("daemon:4294967295", "unknown group '4294967295'"),
     ],
 )
-def test_what_names_nobody_is_told(text: str, words: str) -> None:
+def test_an_unknown_user_gets_a_one_line_error(text: str, words: str) -> None:
     with pytest.raises(LookupError) as error:
         user.find(text)
     assert words in error.value.args[0]
     assert "\n" not in error.value.args[0]
 
 
-def test_a_users_other_groups_come_along(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_supplementary_groups_are_included(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(os, "getgrouplist", lambda name, gid: [gid, 7, 8] if name == "daemon" else [])
     assert user.find("daemon").groups == [1, 7, 8]
     assert user.find("daemon:tty").groups == [5, 7, 8]
 
 
-def test_a_name_that_is_a_number_goes_before_the_number(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_numeric_user_name_takes_precedence_over_the_uid(monkeypatch: pytest.MonkeyPatch) -> None:
     entry = pwd.struct_passwd(("1", "x", 4000, 4001, "", "/home/one", "/bin/sh"))
     monkeypatch.setattr(pwd, "getpwnam", {"1": entry}.__getitem__)
     monkeypatch.setattr(grp, "getgrnam", {}.__getitem__)

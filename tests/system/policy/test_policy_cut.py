@@ -187,7 +187,7 @@ def test_the_servers_host_cuts_what_a_client_on_the_last_release_keeps(hosts, ac
         ("", {True, False}),
     ],
 )
-def test_a_doubt_matters_only_if_a_rule_depends_on_it(text, possible):
+def test_an_unknown_attribute_matters_only_if_a_rule_depends_on_it(text, possible):
     document = read(text)
     access = Access(Policy("p", RuleIndex(document.compiled), document.default))
     assert outcomes(access, Party("web"), PeerCandidate(Party("db"), "no tags"), 80, serving=False) == possible

@@ -80,14 +80,14 @@ def test_pods_are_selected_across_rollouts():
         assert ("k8s.label.app=web" in found.text) == bool(running)
 
 
-def test_text_stays_text():
+def test_names_cannot_inject_rules_or_control_characters():
     odd = 'x"\n[[rule]]\naction = "allow"\x1b\ud800'
     found, _ = judge([seen(program(name), program("db")) for name in (odd, "*")], gaps=[odd])
     assert read(found.text).rules == []
     assert found.text.replace("\n", "").isprintable()
 
 
-def test_what_is_widened_is_warned_of():
+def test_widened_rules_get_a_warning():
     web, db = program("web"), program("db")
     flows = [seen(outsider(pack(f"192.0.2.{n}")), web) for n in range(33)]
     found, allows = judge([*flows, seen(web, db), seen(web, db, verdict="denied")])

@@ -40,7 +40,7 @@ def test_from_apply_to_rollback(switch, udp_on):
 
 
 @only(OWN)
-def test_it_outlives_the_switch_which_does_not_start_without_it(switch, udp_on):
+def test_the_policy_persists_and_the_switch_does_not_start_without_it(switch, udp_on):
     apply(switch, DENY)
     switch.control("down", status=0)
     file = Path(f"{switch.run_dir}.policy")
@@ -76,7 +76,7 @@ def test_established_connections_stay_unless_they_are_cut(switch, udp_on, mode):
 
 
 @only(OWN)
-def test_new_tags_hold_at_once_and_outlive_the_supervisor(switch, udp_on):
+def test_new_tags_apply_immediately_and_survive_the_supervisor(switch, udp_on):
     db, web = udp_on(switch, "db", tags=["gruop=1"]), udp_on(switch, "web")
     assert "warning: the tag 'gruop'" in db.program.errors()
     db(SERVE)
