@@ -27,7 +27,7 @@ from appswitch.gossip.digest import VersionedItem
 from appswitch.gossip.effect import Stream
 from appswitch.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
 from appswitch.gossip.member import MemberState
-from appswitch.gossip.refused import COUNTERS, Refused
+from appswitch.gossip.refused import COUNTERS, Rejected
 from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.settings import GossipLimits, NodeSettings
 from appswitch.header import connection, proxy2
@@ -60,7 +60,7 @@ def _target(function: Target) -> Target:
     return function
 
 
-def _assert_has_counter(refused: Refused) -> None:
+def _assert_has_counter(refused: Rejected) -> None:
     assert "gossip_" + refused.reason in COUNTERS
 
 
@@ -69,7 +69,7 @@ def gossip_message(data: bytes) -> None:
     """Fuzz a single gossip message."""
     try:
         message = wire.decode(data)
-    except Refused as refused:
+    except Rejected as refused:
         _assert_has_counter(refused)
         return
     assert wire.decode(wire.encode(message)) == message
@@ -85,7 +85,7 @@ def gossip_datagram(data: bytes) -> None:
     ):
         try:
             messages = envelope.unwrap(datagram)
-        except Refused as refused:
+        except Rejected as refused:
             _assert_has_counter(refused)
             continue
         assert sum(map(len, messages)) <= MAX_DATAGRAM
@@ -116,7 +116,7 @@ def _read(label: bytes, keys: SealingKeys | None, pieces: list[bytes]) -> object
     for piece in pieces:
         try:
             message = reader.feed(piece)
-        except Refused as refused:
+        except Rejected as refused:
             _assert_has_counter(refused)
             return "refused"
         if message is not None:
@@ -130,7 +130,7 @@ def _read(label: bytes, keys: SealingKeys | None, pieces: list[bytes]) -> object
 @_target
 def gossip_exchange(data: bytes) -> None:
     """Fuzz the state synchronization messages, both as requests to this node and as replies to its own requests."""
-    with suppress(Refused):
+    with suppress(Rejected):
         message = sync_messages.decode(data, _MAX_MEMBERS, _MAX_STREAM)
         assert sync_messages.decode(sync_messages.encode(message), _MAX_MEMBERS, _MAX_STREAM) == message
     settings = NodeSettings(name="me", bind=("10.0.0.1", 7942), limits=GossipLimits(members=8, stream=_MAX_STREAM))
@@ -150,9 +150,9 @@ def gossip_exchange(data: bytes) -> None:
         _stream_id(core.streams.fetch("a", {"x": b"0"}, 0.0)),
     ]
     for part in data.split(b"\xc1"):  # msgpack never uses this type byte
-        with suppress(Refused):
+        with suppress(Rejected):
             core.serve(wire.SyncData(part), 0.0)
-        with suppress(Refused):
+        with suppress(Rejected):
             for effect in core.stream_done(open_.pop(), wire.SyncData(part), 0.0) if open_ else ():
                 if isinstance(effect, Stream):
                     open_.append(effect.id)
@@ -187,7 +187,7 @@ def gossip_lzw(data: bytes) -> None:
     """Fuzz the LZW decompressor."""
     try:
         assert len(lzw.expand(data, MAX_DATAGRAM)) <= MAX_DATAGRAM
-    except Refused as refused:
+    except Rejected as refused:
         _assert_has_counter(refused)
 
 
@@ -199,7 +199,7 @@ def serf_messages(data: bytes) -> None:
         for read in (protocol.merge, lambda payload: protocol.on_message(payload, 0.0)):
             try:
                 actions = read(part)
-            except Refused as refused:
+            except Rejected as refused:
                 _assert_has_counter(refused)
                 continue
             assert len(actions) <= 4
@@ -225,7 +225,7 @@ def gossip_member(data: bytes) -> None:
         at += 3 + length
         if control & 1:
             reader = core.streams.reader()
-            with suppress(Refused):
+            with suppress(Rejected):
                 message = reader.feed(payload)
                 if message is not None:
                     core.serve(message, now)

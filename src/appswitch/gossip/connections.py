@@ -11,7 +11,7 @@ from typing import Any
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from appswitch.gossip.effect import Stream
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address
 from appswitch.gossip.sockets import family_of
 from appswitch.gossip.stream_framing import Reader
@@ -20,14 +20,14 @@ from appswitch.gossip.wire import Message
 _READ_SIZE = 65536
 
 
-class PeerClosed(Exception):
+class StreamClosed(Exception):
     """The peer closed the connection before it had sent a complete message."""
 
 
 class Connections:
     """Reads messages from TCP connections, and limits the total bytes buffered for all of them."""
 
-    def __init__(self, reader: Callable[[], Reader], refuse: Callable[[Refused], None], max_bytes: int) -> None:
+    def __init__(self, reader: Callable[[], Reader], refuse: Callable[[Rejected], None], max_bytes: int) -> None:
         """`reader` creates the parser for one connection. `refuse` is called with the error for each rejected
         message.
         """
@@ -37,7 +37,7 @@ class Connections:
         self._buffered = 0
 
     async def request(self, stream: Stream) -> Message:
-        """Send the stream's request and return the response. Raises OSError, TimeoutError, Refused or PeerClosed."""
+        """Send the stream's request and return the response. Raises OSError, TimeoutError, Rejected or StreamClosed."""
         async with asyncio.timeout_at(stream.deadline):
             connection = await connect(stream.to)
             try:
@@ -45,12 +45,12 @@ class Connections:
                 message, _ = await self.read(connection)
                 return message
             except ConnectionError:
-                raise PeerClosed from None  # the peer was reachable, but rejected us
+                raise StreamClosed from None  # the peer was reachable, but rejected us
             finally:
                 connection.close()
 
     async def read(self, connection: socket.socket) -> tuple[Message, AESGCM | None]:
-        """Read one message, and return it with the key that decrypted it. Raises OSError, Refused or PeerClosed."""
+        """Read one message, and return it with the key that decrypted it. Raises OSError, Rejected or StreamClosed."""
         loop = asyncio.get_running_loop()
         reader = self._reader()
         buffered = 0
@@ -58,15 +58,15 @@ class Connections:
             while True:
                 data = await loop.sock_recv(connection, _READ_SIZE)
                 if not data:
-                    raise PeerClosed
+                    raise StreamClosed
                 buffered += len(data)
                 self._buffered += len(data)
                 if self._buffered > self._max_bytes:
-                    raise Refused("busy", "too many streams at a time")
+                    raise Rejected("busy", "too many streams at a time")
                 message = reader.feed(data)
                 if message is not None:
                     return message, reader.cipher
-        except Refused as refused:
+        except Rejected as refused:
             self._refuse(refused)
             raise
         finally:

@@ -2,7 +2,7 @@
 
 It has no I/O, clock or randomness of its own; node.py supplies them. The caller must carry out the returned effects in
 order. Times are seconds of any monotonic clock. A peer's input never makes a method raise, except for `serve`,
-`stream_done` and the readers of `streams`, which raise Refused so that the connection can be closed. All rejected input
+`stream_done` and the readers of `streams`, which raise Rejected so that the connection can be closed. All rejected input
 is counted by reason.
 """
 
@@ -22,7 +22,7 @@ from appswitch.gossip.member import MAX_META, MAX_NAME, Member, MemberRecord, Me
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.streams import TcpExchanges
@@ -144,13 +144,13 @@ class Core:
         self._count("gossip_received", 1)
         try:
             messages = self._envelope.unwrap(datagram)
-        except Refused as refused:
+        except Rejected as refused:
             self._count_refusal(refused)
             return []
         for message in messages:
             try:
                 self._handle(wire.decode(message), source, now)
-            except Refused as refused:
+            except Rejected as refused:
                 self._count_refusal(refused)
         return self._finish(now)
 
@@ -182,31 +182,31 @@ class Core:
         self._count("gossip_misdirected", 1)
         return False
 
-    def _count_refusal(self, refused: Refused) -> None:
+    def _count_refusal(self, refused: Rejected) -> None:
         self._count("gossip_" + refused.reason, 1)
 
     # TCP exchanges
 
     def serve(self, message: Message, now: float, cipher: AESGCM | None = None) -> tuple[bytes | None, list[Effect]]:
-        """Handle a request on an inbound connection. Return the response, if any, and the effects. Raises Refused.
+        """Handle a request on an inbound connection. Return the response, if any, and the effects. Raises Rejected.
 
         `cipher` is the key of the request. The response uses it too, so that a peer that missed a key change can read
         it.
         """
         try:
             answer = self.streams.answer(message, now, cipher)
-        except Refused as refused:
+        except Rejected as refused:
             self._count_refusal(refused)
             raise
         return answer, self._finish(now)
 
     def stream_done(self, stream_id: int, message: Message | None, now: float) -> list[Effect]:
-        """Handle the response to a `Stream`, or None if the exchange failed. Raises Refused if the response is
+        """Handle the response to a `Stream`, or None if the exchange failed. Raises Rejected if the response is
         invalid.
         """
         try:
             self.streams.done(stream_id, message, now)
-        except Refused as refused:
+        except Rejected as refused:
             self._count_refusal(refused)
             raise
         return self._finish(now)

@@ -103,7 +103,7 @@ class Comparison:
         return [(prefix, self._tree.digest(prefix)) for prefix in self._prefixes]
 
     def on_answer(self, nodes: Sequence[NodeAnswer]) -> None:
-        """Process the peer's answer for each node of the last question. Raises Refused if it is malformed."""
+        """Process the peer's answer for each node of the last question. Raises Rejected if it is malformed."""
         if len(nodes) != len(self._prefixes):
             raise malformed("an answer about other nodes")
         deeper: list[str] = []

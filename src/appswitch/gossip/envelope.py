@@ -10,7 +10,7 @@ import zlib
 from collections.abc import Sequence
 
 from appswitch.gossip.lzw import expand
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.wire import Fields, Kind, malformed, unpack
 
@@ -89,9 +89,9 @@ class Envelope:
         return self._header + (add_crc(message) if crc else message)
 
     def unwrap(self, datagram: bytes) -> list[bytes]:
-        """Return the individual messages of a datagram. Raises Refused if it is invalid."""
+        """Return the individual messages of a datagram. Raises Rejected if it is invalid."""
         if len(datagram) > MAX_DATAGRAM:
-            raise Refused("oversized", f"a datagram over {MAX_DATAGRAM} octets")
+            raise Rejected("oversized", f"a datagram over {MAX_DATAGRAM} octets")
         message = self._strip_label(datagram)
         if self.keys is not None:
             message = self.keys.open(message, self.label)
@@ -106,8 +106,8 @@ class Envelope:
     def _strip_label(self, datagram: bytes) -> bytes:
         if not self._header:
             if datagram[:1] == b"\xf4":
-                raise Refused("foreign_cluster", "a packet with a label")
+                raise Rejected("foreign_cluster", "a packet with a label")
             return datagram
         if not datagram.startswith(self._header):
-            raise Refused("foreign_cluster", "a packet without this cluster's label")
+            raise Rejected("foreign_cluster", "a packet without this cluster's label")
         return datagram[len(self._header) :]

@@ -5,14 +5,14 @@ This is the format of GIF images (GIF89a specification, appendix F) and of Go's 
 
 from __future__ import annotations
 
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 
 _CLEAR, _END = 256, 257
 _MAX_CODE_BITS = 12
 
 
 def expand(data: bytes, limit: int) -> bytes:
-    """Return the decompressed data. Raises Refused if it is malformed, or as soon as it exceeds `limit` bytes."""
+    """Return the decompressed data. Raises Rejected if it is malformed, or as soon as it exceeds `limit` bytes."""
     table: list[bytes] = []
     literals = [bytes([octet]) for octet in range(256)] + [b"", b""]
     out: list[bytes] = []
@@ -39,10 +39,10 @@ def expand(data: bytes, limit: int) -> bytes:
         elif code == len(table) and previous:
             entry = previous + previous[:1]
         else:
-            raise Refused("malformed", "LZW code that stands for nothing")
+            raise Rejected("malformed", "LZW code that stands for nothing")
         size += len(entry)
         if size > limit:
-            raise Refused("oversized", f"more than {limit} octets after decompression")
+            raise Rejected("oversized", f"more than {limit} octets after decompression")
         out.append(entry)
         if previous and len(table) < 1 << _MAX_CODE_BITS:
             table.append(previous + entry[:1])
@@ -50,4 +50,4 @@ def expand(data: bytes, limit: int) -> bytes:
         # The next code may refer to the entry that is still incomplete, whose number will be len(table).
         if len(table) >= 1 << width and width < _MAX_CODE_BITS:
             width += 1
-    raise Refused("malformed", "LZW data without an end")
+    raise Rejected("malformed", "LZW data without an end")

@@ -14,7 +14,7 @@ from appswitch.gossip.effect import MemberChanged
 from appswitch.gossip.health import LocalHealth
 from appswitch.gossip.member import MemberEvent, MemberRecord, MemberState, pack_address
 from appswitch.gossip.outbox import Outbox
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.suspicion_timeout import Suspicion
 from appswitch.gossip.wire import Alive, Dead, MemberEntry, Message, PushPull, Suspect
@@ -203,13 +203,13 @@ class Roster:
         return tuple(MemberEntry(self.describe(record), record.state) for record in records)
 
     def check_versions(self, members: Iterable[MemberEntry]) -> None:
-        """Raise Refused unless each live member's protocol versions are compatible with ours (memberlist's rule)."""
+        """Raise Rejected unless each live member's protocol versions are compatible with ours (memberlist's rule)."""
         ours = self.local.versions
         for entry in members:
             theirs = entry.alive.versions
             if entry.state <= MemberState.SUSPECT and not (_supports(ours, theirs) and _supports(theirs, ours)):
                 text = f"{entry.alive.node} speaks versions {list(theirs)} of the protocol, this one {list(ours)}"
-                raise Refused("incompatible", text)
+                raise Rejected("incompatible", text)
 
     def leave(self, now: float) -> None:
         """Broadcast that this member is leaving."""

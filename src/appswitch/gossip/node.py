@@ -13,12 +13,12 @@ import socket
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from typing import Any, Protocol
 
-from appswitch.gossip.connections import Connections, PeerClosed
+from appswitch.gossip.connections import Connections, StreamClosed
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.queries import Answerer, Queries
-from appswitch.gossip.refused import GossipRefused, NameTaken, Refused, TooLarge
+from appswitch.gossip.refused import GossipRefused, NameTaken, Rejected, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sockets import check_reachable, open_pair
 from appswitch.gossip.sync import VersionedState
@@ -149,11 +149,11 @@ class Node:
                     answered += 1
                 case GossipRefused():
                     raise result
-                case PeerClosed() | Refused(reason="wrong_key" | "unsealed" | "foreign_cluster" | "malformed"):
+                case StreamClosed() | Rejected(reason="wrong_key" | "unsealed" | "foreign_cluster" | "malformed"):
                     reasons.append(GossipRefused(f"{host}:{port} {_NOT_A_MEMBER}"))
-                case Refused(reason="full"):
+                case Rejected(reason="full"):
                     reasons.append(TooLarge(str(result)))
-                case Refused():
+                case Rejected():
                     reasons.append(GossipRefused(f"{host}:{port}: {result}"))
                 case OSError() | TimeoutError():
                     log.info("join: %s:%d: %s", host, port, result or "timed out")
@@ -211,7 +211,7 @@ class Node:
             return False
         try:
             await self._exchange(stream)
-        except (OSError, TimeoutError, Refused, PeerClosed):
+        except (OSError, TimeoutError, Rejected, StreamClosed):
             return False
         return True
 
@@ -364,13 +364,13 @@ class Node:
     async def _try_exchange(self, stream: Stream) -> None:
         try:
             await self._exchange(stream)
-        except (OSError, TimeoutError, Refused, PeerClosed) as error:
+        except (OSError, TimeoutError, Rejected, StreamClosed) as error:
             log.debug("exchange with %s:%d failed: %s", *stream.to, error)
 
     async def _exchange(self, stream: Stream, *, joining: bool = False) -> None:
         """Perform a TCP exchange and pass the result to the core.
 
-        Raises OSError, TimeoutError, Refused or PeerClosed, and NameTaken if `joining` and another member has our name.
+        Raises OSError, TimeoutError, Rejected or StreamClosed, and NameTaken if `joining` and another member has our name.
         """
         message: Message | None = None
         try:
@@ -387,7 +387,7 @@ class Node:
         stream = self._core.streams.ask_rival(rival, self._loop.time() + self._settings.timings.rival_timeout)
         try:
             return self._core.streams.is_rival(stream, await self._connections.request(stream))
-        except (OSError, TimeoutError, Refused, PeerClosed):
+        except (OSError, TimeoutError, Rejected, StreamClosed):
             return False
         finally:
             self._core.stream_done(stream.id, None, self._loop.time())
@@ -405,9 +405,9 @@ class Node:
                 self._apply(effects)
                 if answer is not None:
                     await self._loop.sock_sendall(connection, answer)
-        except Refused as refused:
+        except Rejected as refused:
             log.debug("a stream was refused: %s", refused)
-        except (OSError, TimeoutError, PeerClosed):
+        except (OSError, TimeoutError, StreamClosed):
             self._count("gossip_stream_failed", 1)
         finally:
             self._serving -= 1

@@ -34,7 +34,7 @@ def is_supported(meta: bytes) -> bool:
 
 
 class Queries:
-    """Sends and serves queries. Both methods raise OSError, Refused or PeerClosed on failure."""
+    """Sends and serves queries. Both methods raise OSError, Rejected or StreamClosed on failure."""
 
     def __init__(self, connections: Connections, seal: Callable[[Message], bytes]) -> None:
         self._connections, self._seal = connections, seal
@@ -64,7 +64,7 @@ class Queries:
 
 
 def _strip_prefix(prefix: bytes, message: Message) -> bytes:
-    """Return the payload after `prefix`. Raises Refused if the message does not start with it."""
+    """Return the payload after `prefix`. Raises Rejected if the message does not start with it."""
     if not isinstance(message, QueryStep) or not message.body.startswith(prefix):
         raise malformed("a message of another query")
     return message.body[len(prefix) :]

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-#: Maps each counter to its description. Each `Refused.reason`, prefixed with "gossip_", is one of them.
+#: Maps each counter to its description. Each `Rejected.reason`, prefixed with "gossip_", is one of them.
 COUNTERS = {
     "gossip_sent": "gossip datagrams sent",
     "gossip_received": "gossip datagrams received",
@@ -26,7 +26,7 @@ COUNTERS = {
 }
 
 
-class Refused(Exception):
+class Rejected(Exception):
     """A peer's input was rejected. `reason` is a counter's name without the "gossip_" prefix."""
 
     def __init__(self, reason: str, text: str) -> None:

@@ -13,7 +13,7 @@ from collections.abc import Callable, Sequence
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 
 VERSION = 1
 NONCE_SIZE = 12
@@ -51,17 +51,17 @@ class SealingKeys:
         return b"\x01" + nonce + (cipher or self._ciphers[0]).encrypt(nonce, plain, context)
 
     def open(self, packet: bytes, context: bytes) -> bytes:
-        """Decrypt a packet. Raises Refused: "unsealed" if it is not encrypted, "wrong_key" if no key decrypts it."""
+        """Decrypt a packet. Raises Rejected: "unsealed" if it is not encrypted, "wrong_key" if no key decrypts it."""
         return self.open_with_key(packet, context)[0]
 
     def open_with_key(self, packet: bytes, context: bytes) -> tuple[bytes, AESGCM]:
         """Like `open`, but also return the key that decrypted the packet."""
         if len(packet) < OVERHEAD or packet[0] != VERSION:
-            raise Refused("unsealed", "not an encrypted message")
+            raise Rejected("unsealed", "not an encrypted message")
         nonce, sealed = packet[1 : 1 + NONCE_SIZE], packet[1 + NONCE_SIZE :]
         for cipher in self._ciphers:
             try:
                 return cipher.decrypt(nonce, sealed, context), cipher
             except InvalidTag:
                 continue
-        raise Refused("wrong_key", "encrypted with another key")
+        raise Rejected("wrong_key", "encrypted with another key")

@@ -18,7 +18,7 @@ from typing import Any
 import msgpack
 
 from appswitch.gossip.member import unpack_address
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import KEY_SIZES
 from appswitch.gossip.settings import Address
 from appswitch.gossip.wire import MSGPACK_ERRORS, Fields, malformed, unpack
@@ -141,7 +141,7 @@ class SerfProtocol:
         if digest in self._seen:
             return False
         if len(self._seen) >= _MAX_SEEN:
-            raise Refused("full", "more of Serf's messages than can be remembered")
+            raise Rejected("full", "more of Serf's messages than can be remembered")
         self._seen[digest] = now
         return True
 

@@ -11,7 +11,7 @@ import msgpack
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from appswitch.gossip import envelope, wire
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.wire import Fields, Kind, MemberEntry, Message, PushPull, QueryStep, SyncData, UserData, malformed
 
@@ -47,13 +47,13 @@ class Reader:
         self.cipher: AESGCM | None = None
 
     def feed(self, data: bytes) -> Message | None:
-        """Return the message once it is complete, else None. Raises Refused as soon as the input is invalid."""
+        """Return the message once it is complete, else None. Raises Rejected as soon as the input is invalid."""
         if self._body is not None:
             return self._body.feed(data)
         self._buffer += data
         header = self._header or b""
         if not header.startswith(self._buffer[: len(header)]) or (not header and self._buffer[:1] == b"\xf4"):
-            raise Refused("foreign_cluster", "a stream without this cluster's label")
+            raise Rejected("foreign_cluster", "a stream without this cluster's label")
         available = len(self._buffer) - len(header)
         if available < 1:
             return None
@@ -64,14 +64,14 @@ class Reader:
 
     def _read_sealed(self, keys: SealingKeys, offset: int, available: int) -> Message | None:
         if self._buffer[offset] != Kind.ENCRYPT:
-            raise Refused("unsealed", "a stream that is not encrypted")
+            raise Rejected("unsealed", "a stream that is not encrypted")
         if available < _SEALED_HEADER:
             return None
         start = offset + _SEALED_HEADER
         head = bytes(self._buffer[offset:start])
         length = int.from_bytes(head[1:], "big")
         if length > self._limit + OVERHEAD:
-            raise Refused("oversized", f"a stream over {self._limit} octets")
+            raise Rejected("oversized", f"a stream over {self._limit} octets")
         if available < _SEALED_HEADER + length:
             return None
         plain, self.cipher = keys.open_with_key(bytes(self._buffer[start : start + length]), head + self._label)
@@ -79,7 +79,7 @@ class Reader:
 
 
 def _parse_complete(message: bytes, limit: int, members: int, compressed: bool = False) -> Message:
-    """Parse a complete plaintext message. Raises Refused if it is truncated."""
+    """Parse a complete plaintext message. Raises Rejected if it is truncated."""
     parsed = _BodyParser(limit, members, compressed).feed(message)
     if parsed is None:
         raise malformed("a message that is cut off")
@@ -115,7 +115,7 @@ class _BodyParser:
         try:
             self._unpacker.feed(data)
         except msgpack.BufferFull:
-            raise Refused("oversized", f"a stream over {self._limit} octets") from None
+            raise Rejected("oversized", f"a stream over {self._limit} octets") from None
         self._fed += len(data)
         try:
             next(self._parser)
@@ -144,7 +144,7 @@ class _BodyParser:
         head = yield from self._map()
         count = head.number(b"Nodes", _MAX_COUNT)
         if count > self._members:
-            raise Refused("full", f"the cluster has {count} members, and the limit is {self._members}")
+            raise Rejected("full", f"the cluster has {count} members, and the limit is {self._members}")
         length = head.number(b"UserStateLen", self._limit)
         members: list[MemberEntry] = []
         for _ in range(count):

@@ -16,7 +16,7 @@ from appswitch.gossip.member import MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address, NodeSettings
 from appswitch.gossip.sync import Sync, SyncRequest
 from appswitch.gossip.wire import Ack, ErrorMessage, Message, Ping, PushPull, SyncData, UserData
@@ -56,7 +56,7 @@ class TcpExchanges:
         """Return a parser for one connection. Pass the errors that it raises to `refuse`."""
         return stream_framing.Reader(self._label, self._keys, self._limits.stream, self._limits.members)
 
-    def refuse(self, refused: Refused) -> None:
+    def refuse(self, refused: Rejected) -> None:
         """Count an error that a `reader` raised."""
         self._count("gossip_" + refused.reason, 1)
 
@@ -98,7 +98,7 @@ class TcpExchanges:
         return self._stream(request.to, message, request, now + self._timeout)
 
     def answer(self, message: Message, now: float, cipher: AESGCM | None = None) -> bytes | None:
-        """Return the response to a peer's request, if any; see `Core.serve`. Raises Refused."""
+        """Return the response to a peer's request, if any; see `Core.serve`. Raises Rejected."""
         answer: Message | None = None
         match message:
             case PushPull():
@@ -121,7 +121,7 @@ class TcpExchanges:
         return None if answer is None else self.seal(answer, cipher)
 
     def done(self, stream_id: int, message: Message | None, now: float) -> None:
-        """Handle the result of an exchange; see `Core.stream_done`. Raises Refused."""
+        """Handle the result of an exchange; see `Core.stream_done`. Raises Rejected."""
         pending = self._pending.pop(stream_id)
         match message:
             case None:
@@ -138,7 +138,7 @@ class TcpExchanges:
                 if request is not None:
                     self._outbox.effects.append(self._start_request(request, now))
             case ErrorMessage(text):
-                raise Refused("stream_failed", f"it answered: {text}")
+                raise Rejected("stream_failed", f"it answered: {text}")
             case _:
                 raise wire.malformed("an answer to something else")
 

@@ -25,7 +25,7 @@ import msgpack
 
 from appswitch.gossip import tags, wire
 from appswitch.gossip.digest import DEPTH, DIGEST_SIZE, MAX_NODES, SALT_SIZE, NodeAnswer, VersionedItem
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.wire import Fields, MemberEntry, malformed
 from appswitch.text.packed import scalars
 
@@ -138,7 +138,7 @@ def decode(data: bytes, max_items: int, max_state_size: int) -> SyncMessage:
     reader = _Reader(data, max_items, max_state_size)
     try:
         message = reader.read_message()
-    except Refused:
+    except Rejected:
         raise
     except Exception as error:  # msgpack raises many unrelated types
         raise malformed(f"not msgpack: {error}") from None

@@ -16,7 +16,7 @@ from typing import Any
 import msgpack
 
 from appswitch.gossip.member import MAX_INCARNATION, MAX_META, MAX_NAME, MemberState, pack_address, unpack_address
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 
 
 class Kind(enum.IntEnum):
@@ -178,8 +178,8 @@ MSGPACK_ERRORS = (ValueError, TypeError, RecursionError)
 _ADDRESS_SIZES = (4, 16)
 
 
-def malformed(text: str) -> Refused:
-    return Refused("malformed", text)
+def malformed(text: str) -> Rejected:
+    return Rejected("malformed", text)
 
 
 def _pack(kind: Kind, fields: dict[str, object]) -> bytes:
@@ -248,7 +248,7 @@ def _encode_push_pull(message: PushPull) -> bytes:
 
 
 class Fields:
-    """A msgpack map from a peer. Each getter checks the field's type and bounds, and raises Refused if they are
+    """A msgpack map from a peer. Each getter checks the field's type and bounds, and raises Rejected if they are
     wrong.
     """
 
@@ -372,7 +372,7 @@ def read(kind: int, fields: Fields) -> Message:
 
 
 def decode(message: bytes) -> Message:
-    """Decode one message of a datagram, after all framing has been removed. Raises Refused if it is malformed."""
+    """Decode one message of a datagram, after all framing has been removed. Raises Rejected if it is malformed."""
     if not message:
         raise malformed("an empty message")
     if message[0] == Kind.USER:

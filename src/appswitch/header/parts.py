@@ -38,7 +38,7 @@ def split(whole: Datagram, counter: int) -> tuple[Datagram, Datagram]:
     )
 
 
-class Reassembler:
+class PartReassembler:
     """Holds parts until their other half arrives. `on_lost` is called for each datagram that is given up."""
 
     def __init__(self, timers: Timers, on_lost: Callable[[], object]) -> None:

@@ -18,7 +18,7 @@ from appswitch.dns.forward import Stats
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram, DatagramCounters
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import Reassembler, fits_one_packet, split
+from appswitch.header.parts import PartReassembler, fits_one_packet, split
 from appswitch.header.refused import HeaderRefused, Unauthenticated
 from appswitch.header.window import Windows
 from appswitch.linux.event_loop import EventLoop
@@ -82,7 +82,7 @@ class PeerRelays:
         self._socket: socket.socket | None = None
         self._sender = DatagramCounters(os.urandom)
         self._windows = Windows()
-        self._parts = Reassembler(loop, lambda: stats.add("udp_incomplete"))
+        self._parts = PartReassembler(loop, lambda: stats.add("udp_incomplete"))
         #: Called when this process has started a new epoch by itself, which must then be published.
         self.on_new_epoch: Callable[[], None] = lambda: None
 

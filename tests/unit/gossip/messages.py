@@ -6,7 +6,7 @@ from hypothesis import strategies as st
 
 from appswitch.gossip import wire
 from appswitch.gossip.member import MAX_INCARNATION, MemberState
-from appswitch.gossip.refused import COUNTERS, Refused
+from appswitch.gossip.refused import COUNTERS, Rejected
 
 numbers = st.integers(0, 0xFFFFFFFF)
 incarnations = st.integers(0, MAX_INCARNATION)
@@ -53,7 +53,7 @@ def refusal(work: Callable[..., object], *arguments: object) -> str | None:
     """Why it was refused; None when it was not."""
     try:
         work(*arguments)
-    except Refused as refused:
+    except Rejected as refused:
         return COUNTERS["gossip_" + refused.reason] and refused.reason
     return None
 

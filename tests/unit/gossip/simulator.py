@@ -18,7 +18,7 @@ from appswitch.gossip import sync_messages, tags
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
 from appswitch.gossip.member import Member, MemberEvent, MemberState
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import LAN, Address, NodeSettings, Timings
 from appswitch.gossip.wire import Message
 
@@ -415,7 +415,7 @@ class World:
             assert message is not None
             answer, effects = host.core.serve(message, self.clock(host))
             self.do(host, effects)
-        except Refused as refused:
+        except Rejected as refused:
             host.core.streams.refuse(refused)
         took = self._delay() + asker.slow
         if answer is None:

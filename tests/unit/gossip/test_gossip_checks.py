@@ -6,7 +6,7 @@ import pytest
 from appswitch.gossip import serf, wire
 from appswitch.gossip.broadcasts import Broadcasts
 from appswitch.gossip.envelope import Envelope, add_crc
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.settings import LAN
 from unit.gossip.alone import Alone
@@ -15,7 +15,7 @@ PLAIN = Envelope("", None, 1400)
 
 
 def test_a_cluster_without_a_label_takes_no_packet_with_one() -> None:
-    with pytest.raises(Refused, match="with a label"):
+    with pytest.raises(Rejected, match="with a label"):
         PLAIN.unwrap(Envelope("other", None, 1400).wrap(b"\0ping"))
 
 
@@ -25,19 +25,19 @@ def test_a_checksum_is_added_when_asked_for() -> None:
 
 
 def test_half_a_checksum_is_a_wrong_one() -> None:
-    with pytest.raises(Refused, match="checksum"):
+    with pytest.raises(Rejected, match="checksum"):
         PLAIN.unwrap(b"\x0c\0\0")
 
 
 def test_an_unknown_compression_is_not_expanded() -> None:
-    with pytest.raises(Refused, match="unknown compression"):
+    with pytest.raises(Rejected, match="unknown compression"):
         PLAIN.unwrap(b"\x09" + msgpack.packb({"Algo": 1, "Buf": "x"}))
 
 
 def test_a_packet_shorter_than_the_seal_is_not_decrypted() -> None:
     keys = SealingKeys([bytes(32)])
     for length in range(OVERHEAD):
-        with pytest.raises(Refused, match="not an encrypted message"):
+        with pytest.raises(Rejected, match="not an encrypted message"):
             keys.open(keys.seal(b"", b"")[:length], b"")
 
 
@@ -47,12 +47,12 @@ def test_a_message_of_full_capacity_fills_the_packet() -> None:
 
 
 def test_a_boolean_is_not_accepted_as_a_number() -> None:
-    with pytest.raises(Refused, match="neither true nor false"):
+    with pytest.raises(Rejected, match="neither true nor false"):
         wire.Fields({b"Nack": 1}).flag(b"Nack")
 
 
 def test_half_a_message_is_not_relayed() -> None:
-    with pytest.raises(Refused, match="nothing to be relayed: "):
+    with pytest.raises(Rejected, match="nothing to be relayed: "):
         serf._parse_relay(b"\x81")
 
 

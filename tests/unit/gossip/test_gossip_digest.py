@@ -17,7 +17,7 @@ from appswitch.gossip.digest import (
     Tree,
     VersionedItem,
 )
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.sync_messages import Compare, Compared
 
 from .messages import names, refusal
@@ -154,11 +154,11 @@ def test_duplicate_or_misplaced_items_are_refused() -> None:
     ours = many(100)
     item = VersionedItem(0, "x", b"")
     for lie in ([item, item], [VersionedItem(0, "host1", b""), VersionedItem(0, "host1", b"1")]):
-        with pytest.raises(Refused):
+        with pytest.raises(Rejected):
             Comparison(tree(ours)).on_answer([tuple(lie)])
     comparison = Comparison(tree(ours))
     comparison.on_answer([tuple(bytes(8) for _ in range(16))])
     asked = comparison.question()
     assert len(asked) == 16
-    with pytest.raises(Refused):
+    with pytest.raises(Rejected):
         comparison.on_answer([(item,)] * 16)

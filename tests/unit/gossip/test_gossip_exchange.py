@@ -17,7 +17,7 @@ from appswitch.gossip.core import Core
 from appswitch.gossip.digest import DEPTH, MAX_NODES, SALT_SIZE, VersionedItem
 from appswitch.gossip.effect import Effect, MergeState, PeerVersions, Stream
 from appswitch.gossip.member import MemberState
-from appswitch.gossip.refused import COUNTERS, Refused
+from appswitch.gossip.refused import COUNTERS, Rejected
 from appswitch.gossip.settings import NodeSettings
 from appswitch.gossip.sync_messages import MAX_FETCH, Compare, Compared, Fetch, Fetched, Swap, Swapped, SyncMessage
 from appswitch.gossip.wire import MemberEntry, PushPull, SyncData
@@ -318,7 +318,7 @@ def test_a_member_without_a_ledger_neither_compares_nor_answers() -> None:
     assert asked is not None
     question = a.core.streams.reader().feed(asked.data)
     assert isinstance(question, SyncData)
-    with pytest.raises(Refused, match="does not begin an exchange"):
+    with pytest.raises(Rejected, match="does not begin an exchange"):
         a.core.serve(question, 1.0)
     assert a.counts["gossip_malformed"] == 1
 
@@ -348,7 +348,7 @@ def test_arbitrary_sync_messages_do_no_harm(words: list[SyncMessage | bytes], fe
         assert asked in (None, "malformed", "incompatible")
         if waiting and (begun := waiting.pop()) is not None:
             refused = sum(a.counts.values())
-            with suppress(Refused):
+            with suppress(Rejected):
                 effects = a.core.stream_done(begun.id, message, 1.0)
                 waiting += [effect for effect in effects if isinstance(effect, Stream)]
                 refused -= 1
@@ -362,7 +362,7 @@ def test_a_member_of_other_versions_is_refused() -> None:
     a, b = pair()
     foreign = wire.Alive(1, "c", bytes(4), 1, b"", bytes([1, 5, 2, 9, 9, 9]))
     for word in (Swap((MemberEntry(foreign, MemberState.ALIVE),), (), {}),):
-        with pytest.raises(Refused, match="speaks versions"):
+        with pytest.raises(Rejected, match="speaks versions"):
             a.core.serve(SyncData(sync_messages.encode(word)), 1.0)
     assert a.counts["gossip_incompatible"] == 1
     assert a.reached().keys() == {"a", "b"}

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import OVERHEAD, SealingKeys
 
 keys = st.sampled_from([16, 24, 32]).flatmap(lambda size: st.binary(min_size=size, max_size=size))
@@ -23,7 +23,7 @@ def test_one_altered_bit_anywhere_is_noticed(plain: bytes, data: st.DataObject) 
     box = bytearray(ring.seal(plain, b"context"))
     place = data.draw(st.integers(0, len(box) * 8 - 1))
     box[place // 8] ^= 1 << place % 8
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         ring.open(bytes(box), b"context")
     assert refusal.value.reason == ("unsealed" if place < 8 else "wrong_key")
 
@@ -33,14 +33,14 @@ def test_the_first_key_seals_and_all_open() -> None:
     before, between, after = SealingKeys([old]), SealingKeys([new, old]), SealingKeys([new])
     assert between.open(before.seal(b"x", b""), b"") == b"x"
     assert after.open(between.seal(b"x", b""), b"") == b"x"
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         before.open(between.seal(b"x", b""), b"")
     assert refusal.value.reason == "wrong_key"
 
 
 def test_opening_with_another_context_is_refused() -> None:
     ring = SealingKeys([bytes(16)])
-    with pytest.raises(Refused):
+    with pytest.raises(Rejected):
         ring.open(ring.seal(b"x", b"one"), b"other")
 
 

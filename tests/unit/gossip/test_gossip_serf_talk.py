@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.gossip import serf
-from appswitch.gossip.refused import COUNTERS, Refused
+from appswitch.gossip.refused import COUNTERS, Rejected
 from appswitch.gossip.serf import (
     ACK,
     JOIN,
@@ -97,7 +97,7 @@ def test_messages_beyond_the_deduplication_capacity_are_not_forwarded() -> None:
     one = talk()
     for number in range(4096):
         assert one.on_message(pack(USER_EVENT, LTime=number, Name="flood"), 0.0)
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(Rejected) as refused:
         one.on_message(pack(USER_EVENT, LTime=5000, Name="flood"), 0.0)
     assert refused.value.reason == "full"
     assert one.on_message(pack(USER_EVENT, LTime=1, Name="later"), 61.0)
@@ -176,7 +176,7 @@ def test_only_responses_are_relayed() -> None:
     assert one.on_message(head + answer, 0.0) == [Respond(ASKER, answer)]
     assert talk().on_message(head + answer, 0.0) == [], "for strangers neither"
     for wrong in (head, head + pack(LEAVE, LTime=1, Node="x"), bytes([RELAY]), pack(RELAY) + answer):
-        with pytest.raises(Refused):
+        with pytest.raises(Rejected):
             one.on_message(wrong, 0.0)
 
 
@@ -195,7 +195,7 @@ def test_only_responses_are_relayed() -> None:
     ],
 )
 def test_invalid_states_are_refused(state: bytes) -> None:
-    with pytest.raises(Refused) as refused:
+    with pytest.raises(Rejected) as refused:
         talk().merge(state)
     assert "gossip_" + refused.value.reason in COUNTERS
 
@@ -204,5 +204,5 @@ def test_invalid_states_are_refused(state: bytes) -> None:
 def test_any_input_is_parsed_or_refused(data: bytes) -> None:
     one = talk(OLD)
     for read in (one.merge, lambda data: one.on_message(data, 0.0)):
-        with contextlib.suppress(Refused):
+        with contextlib.suppress(Rejected):
             read(data)

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from appswitch.gossip import envelope, lzw, stream_framing, wire
 from appswitch.gossip.envelope import Envelope, make_compound, split_compound
-from appswitch.gossip.refused import COUNTERS, Refused
+from appswitch.gossip.refused import COUNTERS, Rejected
 from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.wire import Message
 
@@ -113,10 +113,10 @@ def test_compression_is_that_of_go() -> None:
 def test_a_decompression_bomb_stops_at_the_limit() -> None:
     bomb = messages.compress(bytes(1 << 18))
     assert len(bomb) < 2000
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         lzw.expand(bomb, 1 << 16)
     assert refusal.value.reason == "oversized"
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         Envelope("", None, 1400).unwrap(compressed(bytes(1 << 18)))
     assert refusal.value.reason == "oversized"
 
@@ -185,7 +185,7 @@ def test_mapped_addresses_are_ipv4_and_keep_their_spelling() -> None:
     ],
 )
 def test_invalid_messages_are_malformed(body: bytes) -> None:
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         wire.decode(body)
     assert refusal.value.reason == "malformed"
 
@@ -207,7 +207,7 @@ def test_invalid_messages_are_malformed(body: bytes) -> None:
 )
 def test_datagrams_are_refused_by_reason(change: "object", reason: str) -> None:
     around = Envelope("c1", KEYS, 1400)
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         around.unwrap(change(around.wrap(b"\x08hello")))  # type: ignore[operator]
     assert refusal.value.reason == reason
     assert "gossip_" + reason in COUNTERS
@@ -216,7 +216,7 @@ def test_datagrams_are_refused_by_reason(change: "object", reason: str) -> None:
 def test_sealed_data_is_bound_to_its_label() -> None:
     """Else whoever has an old packet of another cluster with the same key could replay it here."""
     sealed = Envelope("c1", KEYS, 1400).wrap(b"\x08hello")
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         Envelope("c2", KEYS, 1400).unwrap(b"\xf4\x02c2" + sealed[4:])
     assert refusal.value.reason == "wrong_key"
 
@@ -226,13 +226,13 @@ def test_layers_do_not_nest() -> None:
     compound = make_compound([b"\x08a", b"\x08b"])
     for layered in (make_compound([compound, compound]), compressed(compressed(compound))):
         assert messages.refusal(parts_of, around, layered) == "malformed"
-    with pytest.raises(Refused):
+    with pytest.raises(Rejected):
         read(compressed(compressed(wire.encode(wire.Ack(1)))))
 
 
 def test_a_wrong_checksum_is_malformed() -> None:
     around = Envelope("", None, 1400)
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         around.unwrap(envelope.add_crc(b"\x08hello")[:-1] + b"0")
     assert refusal.value.reason == "malformed"
 
@@ -257,7 +257,7 @@ def test_a_wrong_checksum_is_malformed() -> None:
     ids=lambda value: value if isinstance(value, str) else "",  # what is sealed differs from run to run
 )
 def test_streams_are_refused_by_reason(data: bytes, keys: SealingKeys | None, reason: str) -> None:
-    with pytest.raises(Refused) as refusal:
+    with pytest.raises(Rejected) as refusal:
         read(data, b"", keys)
     assert refusal.value.reason == reason
 
@@ -284,5 +284,5 @@ def test_compounds_split_into_their_parts(parts: list[bytes]) -> None:
     compound = make_compound(parts)
     if len(parts) > 1:
         assert split_compound(compound) == parts
-        with pytest.raises(Refused):
+        with pytest.raises(Rejected):
             split_compound(compound[: len(compound) - len(parts[-1]) - 1])

@@ -8,7 +8,7 @@ from appswitch.header import datagram
 from appswitch.header.connection import tags_text
 from appswitch.header.datagram import FIRST, HEADER_SIZE, MAX_SIZE, REST, Datagram, encode, verify
 from appswitch.header.keys import KeyRing
-from appswitch.header.parts import MAX_WAITING, TIMEOUT, Reassembler, fits_one_packet, split
+from appswitch.header.parts import MAX_WAITING, TIMEOUT, PartReassembler, fits_one_packet, split
 from appswitch.header.refused import MalformedHeader
 from appswitch.header.window import Windows
 from appswitch.linux.timers import Timers
@@ -27,7 +27,7 @@ def made(counter: int, payload: bytes, sender: bytes = b"a sender", **changes: o
     return good._replace(**changes)  # type: ignore[arg-type]
 
 
-class Joining(Reassembler):
+class Joining(PartReassembler):
     """Counts what is lost."""
 
     def __init__(self) -> None:

@@ -16,10 +16,10 @@ from contextlib import closing, suppress
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.gossip import queries
-from appswitch.gossip.connections import PeerClosed
+from appswitch.gossip.connections import StreamClosed
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
-from appswitch.gossip.refused import Refused
+from appswitch.gossip.refused import Rejected
 from appswitch.switch import other_hosts
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.trust.signing import Untrusted
@@ -72,7 +72,7 @@ class HostQueries:
             ):
                 address = member.address, member.port
                 return wire.decode(await self._node.queries.ask(address, payload, lambda: greeting.reschedule(None)))
-        except (OSError, PeerClosed, Refused, wire.MalformedMessage):
+        except (OSError, StreamClosed, Rejected, wire.MalformedMessage):
             return _unreachable_reply("it does not answer: see `appswitch members`")
 
     async def answer(self, payload: bytes) -> bytes:

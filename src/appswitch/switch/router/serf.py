@@ -18,7 +18,7 @@ from appswitch.cluster.serf import SerfSettings
 from appswitch.gossip import tags
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.node import Node
-from appswitch.gossip.refused import GossipRefused, Refused
+from appswitch.gossip.refused import GossipRefused, Rejected
 from appswitch.gossip.serf import VERSIONS, Action, Broadcast, Rekey, Respond, SerfProtocol
 from appswitch.gossip.settings import Address, NodeSettings, Timings
 
@@ -181,7 +181,7 @@ class SerfMember:
         """Decode a Serf message with `decode`, and perform the resulting actions. A refused message is counted."""
         try:
             self._perform(decode())
-        except Refused:
+        except Rejected:
             self._count("serf_refused", 1)
 
     def _perform(self, actions: list[Action] | list[Broadcast]) -> None:
