@@ -144,10 +144,8 @@ class Pair:
                 os.sched_setaffinity(pid, range(os.cpu_count() or 1) if self.cpu is None else {self.cpu})
 
     def _start(self, host: Host, argv: Sequence[str], name: str | None = None) -> Program:
-        command_line = list(argv) if self.cpu is None else ["taskset", "-c", str(self.cpu), *argv]
-        return (
-            host.start(command_line, "native", MYSELF) if self.variant == NATIVE else host.run(command_line, name=name)
-        )
+        args = list(argv) if self.cpu is None else ["taskset", "-c", str(self.cpu), *argv]
+        return host.start(args, "native", MYSELF) if self.variant == NATIVE else host.run(args, name=name)
 
     def serve(self, stack: ExitStack, argv: Sequence[str], port: int) -> None:
         """Start a server, and wait until the client can reach it."""
@@ -233,11 +231,9 @@ def busy(cluster: Cluster) -> None:
                 clients.callback(
                     pair.start_client(["redis-benchmark", "-h", "{}", "-t", "set", "-c", "4", "-n", "9999999"]).stop
                 )
-                load_generators = {
-                    report.KEPT: pair.start_client(wrk),
-                    report.NEW: pair.start_client([*wrk, "-H", "Connection: close"]),
-                }
-                for cell, program in load_generators.items():
+                new = [*wrk, "-H", "Connection: close"]
+                loads = {report.KEPT: pair.start_client(wrk), report.NEW: pair.start_client(new)}
+                for cell, program in loads.items():
                     pair.add("busy", cell, web.parse(_await_output(program)))
 
 

@@ -139,11 +139,7 @@ def _measure(lab: Lab, hosts: Hosts, link: int, variant: str, cell: str) -> Samp
 def _worker_seconds(hosts: Hosts) -> dict[int, float]:
     """Return each worker's CPU time so far. It is keyed by pid, because more workers may start during a run."""
     processes = [process for host in hosts for process in host.ask("status")["processes"]]
-    return {
-        entry["pid"]: cpu.process_times(entry["pid"]).running
-        for entry in processes
-        if entry["role"].startswith("worker")
-    }
+    return {row["pid"]: cpu.process_times(row["pid"]).running for row in processes if row["role"].startswith("worker")}
 
 
 def _drops(hosts: Hosts) -> int:

@@ -36,12 +36,7 @@ _BLANK = bytes(_NOTIFICATION.size)
 _CONNECT = NUMBERS["connect"]
 _RECORD, _ADDRESS, _WORD = struct.Struct("=QIBBHHH16s16s12x"), struct.Struct("=H2s4s"), struct.Struct("Q")
 _SO_COOKIE, _SO_PROTOCOL, _SO_SNDBUFFORCE, _SO_PASSRIGHTS = 57, 38, 32, 83  # SOL_SOCKET options
-_INHERITED_OPTIONS = (
-    (socket.SO_KEEPALIVE, 4),
-    (socket.SO_LINGER, 8),
-    (socket.SO_RCVTIMEO, 16),
-    (socket.SO_SNDTIMEO, 16),
-)
+_OPTIONS = ((socket.SO_KEEPALIVE, 4), (socket.SO_LINGER, 8), (socket.SO_RCVTIMEO, 16), (socket.SO_SNDTIMEO, 16))
 
 
 def _filter() -> bytes:
@@ -148,7 +143,7 @@ def _serve_careful(server: int, client: int) -> None:
         seccomp.valid(listener, call)
         get(level, _SO_PROTOCOL)
         view(copy).getsockname()
-        [get(level, name, size) for name, size in _INHERITED_OPTIONS]
+        [get(level, name, size) for name, size in _OPTIONS]
         os.pread(info, 256, 0)
         _, port, host = _ADDRESS.unpack_from(address)
         if not decisions.get((host, port)):

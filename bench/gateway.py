@@ -66,7 +66,7 @@ _COUNTS = [count for count in report.COUNTS if 2 * count + 1000 <= _MAX_DESCRIPT
 _MICROSECONDS = {"us": 1, "ms": 1e3, "s": 1e6}
 
 
-class Variant:
+class Setup:
     """One variant's path to nginx at `port` and to iperf at `port + 1`. `_pid` is the gateway or HAProxy."""
 
     def __init__(self, lab: Lab, edge: Edge, stack: ExitStack, variant: str, port: int) -> None:
@@ -94,12 +94,12 @@ class Variant:
 
     def _is_reachable(self) -> bool:
         try:
-            self._connect_and_request().close()
+            self._request().close()
         except OSError:
             return False
         return True
 
-    def _connect_and_request(self) -> socket.socket:
+    def _request(self) -> socket.socket:
         sock = socket.create_connection((self._address, self._port), 10)
         sock.sendall(b"GET / HTTP/1.1\r\nHost: x\r\n\r\n")
         if not sock.recv(1000):
@@ -129,7 +129,7 @@ class Variant:
         with ExitStack() as held:
             for count in _COUNTS:
                 self._client.call(
-                    lambda more=count - opened: [held.enter_context(self._connect_and_request()) for _ in range(more)]
+                    lambda more=count - opened: [held.enter_context(self._request()) for _ in range(more)]
                 )
                 opened, pages = count, int(Path(f"/proc/{self._pid}/statm").read_text().split()[1])
                 sizes.append(pages * resource.getpagesize() / 2**20)
@@ -165,7 +165,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
             edge.begin(g1=("--gateway", _GATEWAY), g2=("--egress-gateway",), a=())
             edge.b.up("--join", edge.token, env={"APPSWITCH_WITHOUT": "core"})
             setups = {
-                name: Variant(lab, edge, stack, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)
+                name: Setup(lab, edge, stack, name, 8000 + 2 * index) for index, name in enumerate(report.VARIANTS)
             }
             if report.SPEED in cases:
                 variants = {name: setup.speed for name, setup in setups.items()}

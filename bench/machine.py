@@ -31,13 +31,13 @@ def describe() -> dict[str, str]:
         ("Load average at the start", " ".join(f"{load:.2f}" for load in os.getloadavg())),
         (IDLE, f"{idle:.2f} of {len(cpus)}"),
         ("Python", platform.python_version()),
-        ("AppSwitch", _version_line([command(), "version"]).removeprefix("appswitch ")),
+        ("AppSwitch", _version([command(), "version"]).removeprefix("appswitch ")),
         ("Commit", _commit()),
-        ("iperf", _version_line(["iperf", "-v"])),
-        ("nginx", _version_line(["nginx", "-v"]).removeprefix("nginx version: ")),
-        ("wrk", _version_line(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
+        ("iperf", _version(["iperf", "-v"])),
+        ("nginx", _version(["nginx", "-v"]).removeprefix("nginx version: ")),
+        ("wrk", _version(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
         *((name, _package_version(name.lower())) for name in ("HAProxy", "passt", "slirp4netns")),
-        ("C compiler", _version_line(["gcc", "--version"])),
+        ("C compiler", _version(["gcc", "--version"])),
     ]
     return {name: value for name, value in rows if value}
 
@@ -53,7 +53,7 @@ def _commit() -> str:
 
 def _package_version(package: str) -> str:
     """Return the version of a Debian package, or "" if it is unknown. Debian's pasta reports no version itself."""
-    version = _version_line(["dpkg-query", "--show", "--showformat=${Version}", package])
+    version = _version(["dpkg-query", "--show", "--showformat=${Version}", package])
     return version if version[0].isdigit() else ""
 
 
@@ -88,7 +88,7 @@ def _memory_gib() -> float:
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30
 
 
-def _version_line(argv: list[str]) -> str:
+def _version(argv: list[str]) -> str:
     """Return the first line of a version command's output, whatever its exit code."""
     if shutil.which(argv[0]) is None:
         return "not installed"

@@ -116,7 +116,7 @@ def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatc
     monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
     monkeypatch.setattr(stores, "_postgres_program", lambda name: name)
     monkeypatch.setattr(footprint, "SETTLE_S", 0)
-    monkeypatch.setattr(footprint, "_start", lambda lab, switch, count: [None] * count)
+    monkeypatch.setattr(footprint, "_start_idle_programs", lambda lab, switch, count: [None] * count)
     host.measure(lab, list(host.CASES))
     assert list(lab.results.gaps()) == []
     text = host.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]

@@ -38,7 +38,7 @@ def row(text: str, begins: str) -> list[str]:
 @pytest.fixture
 def measured(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Iterator[list[str]]:
     """Figures go below the test's own folder; what is measured is noted here."""
-    monkeypatch.setattr(page, "KEPT", tmp_path / "kept")
+    monkeypatch.setattr(page, "RESULTS_DIR", tmp_path / "kept")
     monkeypatch.setattr(machine, "describe", lambda: {"AppSwitch": "9.8.7"})
     handlers = {number: signal.getsignal(number) for number in (signal.SIGINT, signal.SIGTERM)}
     yield []

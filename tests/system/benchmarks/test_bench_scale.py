@@ -31,7 +31,7 @@ CELLS = scale.cells
 @pytest.fixture(autouse=True)
 def _small(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setattr(scale, "cells", small)
-    monkeypatch.setattr(scale, "KEPT", tmp_path / "kept")
+    monkeypatch.setattr(scale, "RESULTS_DIR", tmp_path / "kept")
     monkeypatch.setattr(machine, "describe", lambda: {"AppSwitch": "9.8.7"})
 
 

@@ -8,7 +8,7 @@ TIMES = 6
 def counted(switch, do):
     """How the switch's counters grow when this is done TIMES, after twice for what Python does at first.
 
-    Each time: `by_python` are the calls that the core has declined; `time_python_recorder` also those that Python has helped
+    Each time: `by_python` are the calls that the core has declined; `in_python` also those that Python has helped
     with, and other events that have entered it.
     """
 
