@@ -1,4 +1,4 @@
-"""One run of a benchmark as it is kept: build/bench/NAME.json. Pages are written from this alone."""
+"""The stored form of a benchmark run, build/bench/NAME.json. The documentation pages are generated from it alone."""
 
 from __future__ import annotations
 
@@ -11,29 +11,31 @@ from .stats import Results
 
 @dataclass
 class Run:
-    """The figures of a run, and when, on what and how they were measured."""
+    """The results of a benchmark run, with its date, machine and settings."""
 
     date: str
     machine: dict[str, str]
     settings: Settings
     results: Results = field(default_factory=Results)
     seconds: float = 0.0
-    """How long it took; 0 when that is not known."""
+    """The duration of the run, or 0 if unknown."""
 
     def dump(self) -> str:
-        """As JSON."""
+        """Return the run as JSON."""
         figures = [
-            {"case": case, "cell": cell, "variant": variant, "samples": one.samples, "reason": one.reason}
-            for (case, cell, variant), one in self.results.figures.items()
+            {"case": case, "cell": cell, "variant": variant, "samples": figure.samples, "reason": figure.reason}
+            for (case, cell, variant), figure in self.results.figures.items()
         ]
         head = {"date": self.date, "seconds": round(self.seconds), "machine": self.machine}
         return json.dumps(head | {"settings": asdict(self.settings), "figures": figures}, indent=1)
 
     @classmethod
     def load(cls, text: str) -> Run:
-        """From what `dump` gave."""
-        kept = json.loads(text)
+        """Parse the JSON that `dump` returned."""
+        document = json.loads(text)
         results = Results()
-        for one in kept["figures"]:
-            results.put(one["case"], one["cell"], one["variant"], one["samples"], one["reason"])
-        return cls(kept["date"], kept["machine"], Settings(**kept["settings"]), results, kept["seconds"])
+        for figure in document["figures"]:
+            results.put(figure["case"], figure["cell"], figure["variant"], figure["samples"], figure["reason"])
+        return cls(
+            document["date"], document["machine"], Settings(**document["settings"]), results, document["seconds"]
+        )

@@ -1,9 +1,9 @@
-"""Work on a switch's table from processes of their own; each prints what it measured, nanoseconds a line.
+"""Helper commands that bench/table.py runs against a switch's service table. Each prints its timings in nanoseconds.
 
 fill TABLE HOST COUNT       write COUNT services and names of a host, as the router does
-look TABLE HOST COUNT N     N look-ups of random ones of them: "address name", two numbers a line
+look TABLE HOST COUNT N     look up N random services; each line has the time by address and the time by name
 stir TABLE SECONDS          change a row of another host ten times a second
-listen FILE                 under the switch: bind, listen, close until FILE is there; the time in listen()
+listen FILE                 under the switch: bind, listen and close until FILE exists; prints the time in listen()
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ TAGS = (("group", "bench"),)
 
 
 def vip(number: int) -> bytes:
-    """The virtual IP of a made-up service."""
+    """Return the virtual IP of a synthetic service."""
     return pack(f"10.{number >> 16}.{number >> 8 & 255}.{number & 255}")
 
 
 def name(host: str, number: int) -> str:
-    """Its name."""
+    """Return the name of a synthetic service."""
     return f"{host}-service-{number}"
 
 
 def row(host: str, number: int, since: float = 1.0) -> Service:
-    """Its row."""
+    """Return the table row of a synthetic service."""
     return Service(
         vip(number),
         PORT,
@@ -59,57 +59,58 @@ def row(host: str, number: int, since: float = 1.0) -> Service:
 
 
 def fill(path: str, host: str, count: str) -> None:
-    """Services first, then names."""
+    """Write the services and then their names, and print the time of each write."""
     table = Table(path)
     rows = [row(host, number) for number in range(int(count))]
-    changes = {service_key(one): one for one in rows}
+    changes = {service_key(service): service for service in rows}
     claims = {
-        one.vip: [Claim(one.name, one.vip, one.uid, True, False, number + 1, host)] for number, one in enumerate(rows)
+        service.vip: [Claim(service.name, service.vip, service.uid, True, False, number + 1, host)]
+        for number, service in enumerate(rows)
     }
     for write in (lambda: table.apply_host_changes(host, changes), lambda: table.apply_host_claims(host, claims)):
-        print(_taken(write))
+        print(_time_ns(write))
     table.close()
 
 
 def look(path: str, host: str, count: str, times: str) -> None:
-    """As a connect() looks, and as DNS does."""
+    """Time lookups by address, as connect() does them, and by name, as DNS does."""
     table = Table(path, readonly=True)
     client = Identity("bench", vip(1 << 23), TAGS, os.geteuid())
     numbers = random.choices(range(int(count)), k=2 * int(times))
     for done, wanted in enumerate([(vip(number), name(host, number)) for number in numbers]):
-        address = _taken(lambda w=wanted: table.lookup(w[0], PORT, client=client))  # type: ignore[misc]
-        alias = _taken(lambda w=wanted: table.vip_of(w[1]))  # type: ignore[misc]
-        if done >= int(times):  # the first ones brought the pages in
+        address = _time_ns(lambda w=wanted: table.lookup(w[0], PORT, client=client))  # type: ignore[misc]
+        alias = _time_ns(lambda w=wanted: table.vip_of(w[1]))  # type: ignore[misc]
+        if done >= int(times):  # the first half only warms the page cache
             print(address, alias)
     table.close()
 
 
 def stir(path: str, seconds: str) -> None:
-    """Somebody else's row; its virtual IP is none that is connected to."""
+    """Keep changing another host's row, whose virtual IP no client connects to."""
     table = Table(path)
     end = time.monotonic() + float(seconds)
     while time.monotonic() < end:
-        one = row("stirred", 1 << 22, time.time())
-        table.apply_host_changes("stirred", {service_key(one): one})
+        service = row("stirred", 1 << 22, time.time())
+        table.apply_host_changes("stirred", {service_key(service): service})
         time.sleep(0.1)
     table.close()
 
 
 def listen(until: str) -> None:
-    """A new port each time."""
+    """Time listen() on a new port each time, until the file `until` exists."""
     port = 1024
     while not os.path.exists(until):
         with socket.socket() as sock:
             sock.bind(("", port))
-            print(_taken(sock.listen), flush=True)
+            print(_time_ns(sock.listen), flush=True)
         port = port + 1 if port < 60000 else 1024
         time.sleep(0.002)
 
 
-def _taken(do: Callable[[], object]) -> int:
-    begin = time.perf_counter_ns()
-    do()
-    return time.perf_counter_ns() - begin
+def _time_ns(action: Callable[[], object]) -> int:
+    start = time.perf_counter_ns()
+    action()
+    return time.perf_counter_ns() - start
 
 
 if __name__ == "__main__":

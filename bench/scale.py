@@ -41,7 +41,7 @@ _COUNTS = {  # by size; quick runs take a fraction
 
 
 def cells(quick: bool) -> Iterator[Cell]:
-    """All that is simulated, what takes longest first."""
+    """Yield each scenario to simulate with its arguments, slowest first."""
     for size in reversed([size for size in SIZES if size < 1000 or not quick]):
         yield "everybody", {"size": size, "deaths": _COUNTS["everybody"][size]}
         yield "joining", {"size": size}
@@ -61,11 +61,11 @@ def cells(quick: bool) -> Iterator[Cell]:
 
 
 def simulate(quick: bool, workers: int) -> report.Run:
-    """Every cell."""
-    began = time.monotonic()
+    """Simulate all cells in a process pool."""
+    started_at = time.monotonic()
     run = report.Run(datetime.date.today().isoformat(), machine.describe())
     context = multiprocessing.get_context("spawn")
-    # Ctrl-C is for this process alone, which ends the others.
+    # The workers ignore Ctrl-C; this process terminates them.
     ignore = (signal.SIGINT, signal.SIG_IGN)
     with ProcessPoolExecutor(workers, context, signal.signal, ignore, max_tasks_per_child=1) as pool:
         running = {
@@ -83,7 +83,7 @@ def simulate(quick: bool, workers: int) -> report.Run:
                 process.terminate()
                 process.join()
             raise
-    run.seconds = time.monotonic() - began
+    run.seconds = time.monotonic() - started_at
     return run
 
 
@@ -93,26 +93,26 @@ def main() -> int:
     parser.add_argument("--again", action="store_true", help="simulate nothing: the page of the last run")
     parser.add_argument("--workers", type=int, default=min(2, os.cpu_count() or 1))
     parser.add_argument("--write", type=Path, default=ROOT / "docs", metavar="DIR")
-    wish = parser.parse_args()
-    kept = RESULTS_DIR / "scale.json"
-    if not wish.again:
+    options = parser.parse_args()
+    results_file = RESULTS_DIR / "scale.json"
+    if not options.again:
         try:
-            run = simulate(wish.quick, wish.workers)
+            run = simulate(options.quick, options.workers)
         except KeyboardInterrupt:
             print("bench: interrupted; nothing was written", file=sys.stderr)
             return 130
-        kept.parent.mkdir(parents=True, exist_ok=True)
-        kept.write_text(json.dumps(vars(run), indent=1))
-    elif not kept.exists():
-        print(f"bench: there is no {kept}: simulate first, without --again", file=sys.stderr)
+        results_file.parent.mkdir(parents=True, exist_ok=True)
+        results_file.write_text(json.dumps(vars(run), indent=1))
+    elif not results_file.exists():
+        print(f"bench: there is no {results_file}: simulate first, without --again", file=sys.stderr)
         return 1
-    run = report.Run(**json.loads(kept.read_text()))
-    wish.write.mkdir(parents=True, exist_ok=True)
-    (wish.write / "scale.svg").write_text(scale_plot.svg(run))
+    run = report.Run(**json.loads(results_file.read_text()))
+    options.write.mkdir(parents=True, exist_ok=True)
+    (options.write / "scale.svg").write_text(scale_plot.svg(run))
     signed = section_of((ROOT / "docs" / signing.FILE).read_text(), signing.HEADING)  # bench/signing.py writes it
     text = replace_section(report.markdown(run), signing.HEADING, signed, signing.NEXT_HEADING)
-    (wish.write / "scale.md").write_text(text)
-    print(f"bench: {run.seconds:.0f} s; every figure is in {kept}", file=sys.stderr)
+    (options.write / "scale.md").write_text(text)
+    print(f"bench: {run.seconds:.0f} s; every figure is in {results_file}", file=sys.stderr)
     return 0
 
 

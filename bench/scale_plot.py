@@ -1,4 +1,4 @@
-"""docs/scale.svg: time until all know, and octets per host, by the number of hosts. Pure."""
+"""Draws docs/scale.svg: the propagation time and the bytes per host of simulated clusters, by cluster size."""
 
 from __future__ import annotations
 
@@ -9,11 +9,11 @@ from .report.scale import SHARES, Run, columns, percent, serf
 
 COLOURS = charts.BLUE, charts.GREEN, charts.ORANGE
 Line = tuple[str, str, bool, list[tuple[float, float]]]
-"""Its label, colour, whether it is dashed, and its points."""
+"""A line's label, its colour, whether it is dashed, and its points."""
 
 
 def svg(run: Run) -> str:
-    """The plot: ours drawn through, Serf's formula dashed."""
+    """Return the plot, with solid lines for AppSwitch and dashed lines for Serf."""
     time: list[Line] = []
     losses = sorted({arguments["loss"] for arguments, _ in run.all("rows")})
     for colour, loss in zip(COLOURS, losses, strict=False):

@@ -1,4 +1,6 @@
-"""What is simulated for docs/scale.md: each scene makes a cluster that stands, lets something happen, and counts."""
+"""The scenarios ("scenes") of docs/scale.md. Each forms a simulated cluster, causes an event and measures its
+effect.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +28,12 @@ from unit.gossip.tables import Tables, tables
 
 Figures = dict[str, Any]
 
-#: Shares of the hosts whose time is told.
+#: Propagation times are reported for these fractions of the hosts.
 SHARES = (0.5, 0.9, 0.99, 0.9999)
 VALUE = bytes(120)
-"""As long as a service's row."""
+"""A value of the size of a service's row."""
 _NO_EXCHANGE = replace(LAN, push_pull_interval=1e9)
-"""From 1,000 hosts on whole states are not exchanged where they could only make things look better."""
+"""Disables full-state exchanges. Used from 1,000 hosts up, where they could only improve the results."""
 _LARGE = 1000
 
 
@@ -40,48 +42,48 @@ def timings(size: int) -> Timings:
 
 
 def share(sorted_times: list[float], hosts: int, part: float) -> float | None:
-    """When so large a part of the hosts knew; None: never."""
-    place = max(1, round(part * hosts + 0.4999)) - 1
-    return sorted_times[place] if place < len(sorted_times) else None
+    """Return the time by which the fraction `part` of the hosts had an update, or None if that never happened."""
+    index = max(1, round(part * hosts + 0.4999)) - 1
+    return sorted_times[index] if index < len(sorted_times) else None
 
 
 def rows(size: int, loss: float, count: int, seed: int) -> Figures:
-    """New rows, one after another, from hosts at random: when the others have them."""
+    """Measure how fast new rows from random hosts reach the others, one row at a time."""
     world = World(seed, timings(size), loss=loss)
     world.keep_events = False
     hosts = formed(world, size, lambda number: {b"s%d" % number: VALUE})
     world.run(1.0)
-    told: dict[bytes, list[float]] = {}
-    begun: dict[bytes, float] = {}
+    arrivals: dict[bytes, list[float]] = {}
+    started_at: dict[bytes, float] = {}
 
     def applied(host: str, changes: dict[bytes, bytes | None]) -> None:
         for key in changes:
-            if key in begun:
-                told[key].append(world.now - begun[key])
+            if key in started_at:
+                arrivals[key].append(world.now - started_at[key])
 
     for host in hosts:
         tables(host).applied = applied
     for number in range(count):
         key = b"news%d" % number
-        begun[key], told[key] = world.now, []
+        started_at[key], arrivals[key] = world.now, []
         tables(world.rng.choice(hosts)).change({key: VALUE})
         end = world.now + 10
-        while len(told[key]) < size - 1 and world.now < end:
+        while len(arrivals[key]) < size - 1 and world.now < end:
             world.run(0.05)
-    found = [[share(sorted(times), size - 1, part) for part in SHARES] for times in told.values()]
+    found = [[share(sorted(times), size - 1, part) for part in SHARES] for times in arrivals.values()]
     return {"times": found}
 
 
 @contextlib.contextmanager
 def first_suspicions(world: World, died: dict[str, float], *, silent: bool = False) -> Iterator[dict[str, float]]:
-    """When somebody's probe of a dead member failed for the first time, by the member's name.
+    """Record when a probe of each dead member first fails, by member name.
 
-    `silent`: that is all that is asked for, and nobody is told of it.
+    With `silent`, the failure is only recorded: no suspicion is raised or gossiped.
     """
     found: dict[str, float] = {}
     failed = Prober._fail_probe
 
-    def noted(self: Prober, probe: _Probe, now: float) -> None:
+    def record_failure(self: Prober, probe: _Probe, now: float) -> None:
         if probe.target.name in died:
             found.setdefault(probe.target.name, world.now)
             if silent:
@@ -89,12 +91,12 @@ def first_suspicions(world: World, died: dict[str, float], *, silent: bool = Fal
                 return
         failed(self, probe, now)
 
-    with mock.patch.object(Prober, "_fail_probe", noted):
+    with mock.patch.object(Prober, "_fail_probe", record_failure):
         yield found
 
 
 def detection(size: int, loss: float, deaths: int, worlds: int, seed: int) -> Figures:
-    """Hosts die at random moments: how long until the first of the others suspects them."""
+    """Kill hosts at random times, and measure how long it takes until another host first suspects each."""
     took: list[float] = []
     for number in range(worlds):
         world = World(seed + number, timings(size), loss=loss)
@@ -116,48 +118,48 @@ def detection(size: int, loss: float, deaths: int, worlds: int, seed: int) -> Fi
 
 
 def everybody(size: int, deaths: int, seed: int) -> Figures:
-    """A host dies: from the first suspicion to the first verdict, and from there until all know."""
+    """Kill a host, and measure from the first suspicion until it is declared failed, and from then until all know."""
     found: Figures = {"suspicion": [], "spread": [], "whole": [], "false": 0}
     hosts: list[Host] = []
     for number in range(deaths):
-        if sum(host.up for host in hosts) < 0.92 * size:  # too many have died here
+        if sum(host.up for host in hosts) < 0.92 * size:  # too many hosts have died; form a new cluster
             world = World(seed + number, timings(size))
             world.keep_events = False
             hosts = formed(world, size)
             world.run(0.5)
         victim = world.rng.choice([host for host in hosts if host.up])
-        told: list[float] = []
+        arrivals: list[float] = []
 
-        def seen(
+        def on_event(
             host: Host,
             member: Member,
             event: MemberEvent,
             victim: Host = victim,
-            told: list[float] = told,
+            arrivals: list[float] = arrivals,
             world: World = world,
         ) -> None:
             if event is MemberEvent.FAILED:
                 if member.name == victim.name:
-                    told.append(world.now)
+                    arrivals.append(world.now)
                 else:
                     found["false"] += 1
 
-        world.witness = seen
+        world.witness = on_event
         died = {victim.name: world.now}
         world.stop(victim.name)
         left = sum(host.up for host in hosts)
         with first_suspicions(world, died) as first:
-            world.until(lambda: len(told) == left, "all to know", 300, 0.1)  # noqa: B023
-        found["suspicion"].append(told[0] - first[victim.name])
-        found["spread"].append([share([when - told[0] for when in told], left, part) for part in SHARES])
-        found["whole"].append((share(told, left, SHARES[-1]) or 0.0) - died[victim.name])
+            world.until(lambda: len(arrivals) == left, "all to know", 300, 0.1)  # noqa: B023
+        found["suspicion"].append(arrivals[0] - first[victim.name])
+        found["spread"].append([share([when - arrivals[0] for when in arrivals], left, part) for part in SHARES])
+        found["whole"].append((share(arrivals, left, SHARES[-1]) or 0.0) - died[victim.name])
     return found
 
 
 def idle(size: int, seconds: float, seed: int, whole: bool = False) -> Figures:
-    """Nothing happens: what each host sends, in datagrams and in streams.
+    """Measure what each host of an idle cluster sends per second, in datagrams and in streams.
 
-    `whole`: whole states are exchanged, as with members that do not understand digests.
+    With `whole`, hosts exchange full states, as they do with members that do not support digests.
     """
     world = World(seed)
     world.keep_events = False
@@ -169,7 +171,7 @@ def idle(size: int, seconds: float, seed: int, whole: bool = False) -> Figures:
 
 
 def sent(hosts: list[Host]) -> dict[str, float]:
-    """Octets with all headers, and datagrams."""
+    """Return the total datagrams and bytes that the hosts have sent, including all headers."""
     streams = sum(host.stream_octets for host in hosts)
     return {
         "datagrams": sum(host.sent for host in hosts),
@@ -179,17 +181,17 @@ def sent(hosts: list[Host]) -> dict[str, float]:
 
 
 def lossy(size: int, loss: float, seconds: float, seed: int) -> Figures:
-    """Datagrams get lost, nobody dies: suspicions and false verdicts."""
+    """Count suspicions and false failures when datagrams are lost but no host dies."""
     world = World(seed, loss=loss)
     world.keep_events = False
     hosts = formed(world, size)
     false: dict[tuple[str, int], None] = {}
 
-    def seen(host: Host, member: Member, event: MemberEvent) -> None:
+    def on_event(host: Host, member: Member, event: MemberEvent) -> None:
         if event is MemberEvent.FAILED:
             false[member.name, member.incarnation] = None
 
-    world.witness = seen
+    world.witness = on_event
     before = sent(hosts)
     world.run(seconds)
     after = sent(hosts)
@@ -202,9 +204,9 @@ def lossy(size: int, loss: float, seconds: float, seed: int) -> Figures:
 
 
 def slow(size: int, lag: float, seconds: float, seed: int, paused: bool = False) -> Figures:
-    """A tenth of the members hear everything late, by up to `lag` seconds: healthy ones that are declared dead.
+    """Count the healthy members declared dead while a tenth of all members receive up to `lag` seconds late.
 
-    `paused`: they stand still for up to that, again and again, with half a second in between.
+    With `paused`, those members instead freeze repeatedly for up to `lag` seconds, about half a second apart.
     """
     world = World(seed)
     world.keep_events = False
@@ -213,38 +215,38 @@ def slow(size: int, lag: float, seconds: float, seed: int, paused: bool = False)
     names = {host.name for host in late}
     false: dict[tuple[str, int], None] = {}
 
-    def seen(host: Host, member: Member, event: MemberEvent) -> None:
+    def on_event(host: Host, member: Member, event: MemberEvent) -> None:
         if event is MemberEvent.FAILED and member.name not in names:
             false[member.name, member.incarnation] = None
 
-    def lagging(host: Host) -> None:
+    def vary_lag(host: Host) -> None:
         host.slow = world.rng.uniform(0, lag)
-        world.at(world.now + lag / 3 * world.rng.uniform(0.5, 1.5), partial(lagging, host))
+        world.at(world.now + lag / 3 * world.rng.uniform(0.5, 1.5), partial(vary_lag, host))
 
-    def standing(host: Host) -> None:
+    def pause_repeatedly(host: Host) -> None:
         still = world.rng.uniform(0, lag)
         world.pause(host, still)
-        world.at(world.now + still + world.rng.uniform(0.25, 0.75), partial(standing, host))
+        world.at(world.now + still + world.rng.uniform(0.25, 0.75), partial(pause_repeatedly, host))
 
-    world.witness = seen
+    world.witness = on_event
     for host in late:
-        (standing if paused else lagging)(host)
+        (pause_repeatedly if paused else vary_lag)(host)
     world.run(seconds)
     return {"false": len(false)}
 
 
 def load(size: int, services: int, changes: float, seconds: float, seed: int) -> Figures:
-    """Many services, changes all the time: octets and CPU time of each host."""
+    """Measure each host's traffic and CPU time with many services that change continuously."""
     world = World(seed)
     world.keep_events = False
     each = max(1, services // size)
     hosts = formed(world, size, lambda number: {b"s%d.%d" % (number, one): VALUE for one in range(each)})
     one = hosts[0]
-    heard: list[tuple[bytes, tuple[str, int]]] = []
+    received: list[tuple[bytes, tuple[str, int]]] = []
     receive = one.core.receive
 
-    def listening(data: bytes, source: tuple[str, int], now: float) -> Any:
-        heard.append((data, source))
+    def recording_receive(data: bytes, source: tuple[str, int], now: float) -> Any:
+        received.append((data, source))
         return receive(data, source, now)
 
     number = 0
@@ -257,30 +259,30 @@ def load(size: int, services: int, changes: float, seconds: float, seed: int) ->
         world.at(world.now + world.rng.expovariate(changes), change)
 
     change()
-    world.run(1.2)  # until as many news begin to go round as cease to
+    world.run(1.2)  # reach a steady number of broadcasts in flight
     before, known = sent(hosts), tables(one).replica.states()
-    one.core.receive = listening  # type: ignore[method-assign]
+    one.core.receive = recording_receive  # type: ignore[method-assign]
     world.run(seconds)
     after = sent(hosts)
     found: Figures = {name: (after[name] - before[name]) / size / seconds for name in after}
-    found["cpu"] = processing(heard, known, size) / seconds
+    found["cpu"] = processing(received, known, size) / seconds
     found["exchange"] = exchange(hosts[1])
     return found
 
 
 def joining(size: int, seed: int) -> Figures:
-    """A host joins: when the others have its row, and what went over streams for it."""
+    """Add a host, and measure when the others have its row and how many stream bytes the join took."""
     world = World(seed, _NO_EXCHANGE)
     world.keep_events = False
     hosts = formed(world, size, lambda number: {b"s%d" % number: VALUE})
     world.run(1.0)
     before = {host.name: host.stream_octets for host in hosts}
-    told: list[float] = []
-    begun = world.now
+    arrivals: list[float] = []
+    started_at = world.now
 
     def applied(host: str, changes: dict[bytes, bytes | None]) -> None:
         if b"news" in changes:
-            told.append(world.now - begun)
+            arrivals.append(world.now - started_at)
 
     for host in hosts:
         tables(host).applied = applied
@@ -292,7 +294,7 @@ def joining(size: int, seed: int) -> Figures:
     world.run(10.0)
     others = [host.stream_octets - before[host.name] for host in hosts[1:]]
     return {
-        "times": [share(sorted(told), size, part) for part in SHARES],
+        "times": [share(sorted(arrivals), size, part) for part in SHARES],
         "seed": seed_host.stream_octets - before[seed_host.name],
         "new": new.stream_octets,
         "others": sum(others) / len(others),
@@ -300,8 +302,8 @@ def joining(size: int, seed: int) -> Figures:
     }
 
 
-def processing(heard: list[tuple[bytes, tuple[str, int]]], known: bytes, size: int) -> float:
-    """CPU seconds for what one host heard: opened, decoded, applied and passed on by a router, as it is really done."""
+def processing(received: list[tuple[bytes, tuple[str, int]]], known: bytes, size: int) -> float:
+    """Return the CPU seconds that the real code takes to decrypt, decode, apply and forward one host's datagrams."""
     with real():
         world = World(1)
         world.keep_events = False
@@ -313,16 +315,16 @@ def processing(heard: list[tuple[bytes, tuple[str, int]]], known: bytes, size: i
         core = host.core
         for other in others[:64]:
             core._roster.alive(core._roster.describe(other.core._roster.local), world.now)
-        sealed = [(core._envelope.wrap(data[len(core._envelope._header) + 29 :]), source) for data, source in heard]
-        begun = time.process_time()
+        sealed = [(core._envelope.wrap(data[len(core._envelope._header) + 29 :]), source) for data, source in received]
+        started_at = time.process_time()
         for data, source in sealed:
             world._receive(host, data, source)
-        return time.process_time() - begun
+        return time.process_time() - started_at
 
 
 @contextlib.contextmanager
 def real() -> Iterator[None]:
-    """Undo the simulator's shortcuts."""
+    """Temporarily disable the simulator's shortcuts."""
     from appswitch.cluster import wire as replica_wire
     from appswitch.gossip import core, seal, wire
 
@@ -337,9 +339,9 @@ def real() -> Iterator[None]:
 
 
 def exchange(host: Host) -> Figures:
-    """One exchange of whole states: its octets each way, and the CPU time of taking one in and answering."""
+    """Measure one full-state exchange: its bytes in each direction, and the CPU time to receive and answer it."""
     stream = host.core.streams.push_pull(("10.0.0.1", 1), False, 0.0)
-    begun = time.process_time()
+    started_at = time.process_time()
     message = host.core.streams.reader().feed(stream.data)
     assert message is not None
     answer, effects = host.core.serve(message, host.core._last_burst)
@@ -347,7 +349,7 @@ def exchange(host: Host) -> Figures:
     for effect in effects:
         if isinstance(effect, MergeState):
             tables(host).replica.merge(effect.state)
-    return {"octets": len(answer), "cpu": time.process_time() - begun}
+    return {"octets": len(answer), "cpu": time.process_time() - started_at}
 
 
 SCENES: dict[str, Callable[..., Figures]] = {
@@ -356,9 +358,9 @@ SCENES: dict[str, Callable[..., Figures]] = {
 
 
 def play(name: str, arguments: dict[str, Any]) -> Figures:
-    """One scene in this process."""
+    """Run one scenario in this process, and add its CPU time to the figures."""
     random.seed(0)
-    begun = time.process_time()
+    started_at = time.process_time()
     with shortcuts():
         figures = SCENES[name](**arguments)
-    return figures | {"seconds": time.process_time() - begun}
+    return figures | {"seconds": time.process_time() - started_at}

@@ -1,6 +1,6 @@
-"""`make bench-secure`: a secure cluster beside plain processes over its own tunnel, through stunnel, and in the clear.
+"""`make bench-secure`: compares a secure cluster with plain processes over its tunnel, over stunnel and unencrypted.
 
-It rewrites one section of docs/cluster-benchmarks.md. The hosts are those of the tests: tests/ must be on the path.
+It rewrites one section of docs/cluster-benchmarks.md. It uses the tests' hosts, so tests/ must be on the path.
 """
 
 from __future__ import annotations
@@ -45,7 +45,7 @@ verifyChain = yes
 
 @dataclass(frozen=True)
 class Path:
-    """The address that clients call, the one that servers bind, and what the commands of both begin with."""
+    """A variant's network path: the address to connect to, the address to bind, and each side's command prefix."""
 
     address: str
     bind: str
@@ -54,12 +54,12 @@ class Path:
 
 
 class Cluster:
-    """Two hosts of a secure cluster. Every variant uses them, with ports of its own."""
+    """Two hosts of a secure cluster. All variants share them, on different ports."""
 
     def __init__(self, lab: Lab, bed: Testbed) -> None:
         self.lab, self.bed = lab, bed
         self.client, self.server = bed.hosts
-        with ThreadPoolExecutor(1) as pool:  # Ctrl-C waits for it: a switch that is starting cannot be taken down
+        with ThreadPoolExecutor(1) as pool:  # Ctrl-C waits for the thread: a starting switch cannot be stopped
             pool.submit(self._up).result()
         self.device, _ = _tunnel_of(self.client)
 
@@ -69,11 +69,11 @@ class Cluster:
         self.bed.hosts.await_members()
 
     def link(self) -> dict[str, Any]:
-        """What ip(8) says of the client's tunnel device."""
+        """Return the ip(8) description of the client's tunnel device."""
         return dict(json.loads(self.client.namespace.ip(f"-json -statistics link show {self.device}"))[0])
 
     def tunnelled(self) -> int:
-        """Bytes that the client's host has sent into the tunnel."""
+        """Return the bytes that the client's host has sent into the tunnel."""
         return int(self.link()["stats64"]["tx"]["bytes"])
 
     def describe(self) -> dict[str, str]:
@@ -96,7 +96,7 @@ class Cluster:
         return Path(address, address)
 
     def _start_stunnels(self, ports: Sequence[int]) -> None:
-        """From the client's loopback to the server's. Each side verifies the other's certificate."""
+        """Start stunnel between the client's loopback and the server's, with mutual certificate verification."""
         folder, admin = self.lab.folder, Signer.generate()
         authority = certificates.Authority.create(admin, "bench")
         (trusted := folder / "authority.pem").write_bytes(certificates.pem(authority.der))
@@ -119,7 +119,7 @@ class Cluster:
 
 
 class Variant:
-    """iperf3, nginx and their clients on one path. iperf 2 takes a tunnel address for a multicast group."""
+    """iperf3, nginx and their clients on one path. iperf 2 would mistake a tunnel address for a multicast group."""
 
     def __init__(self, cluster: Cluster, name: str) -> None:
         self._cluster, self._name, lab = cluster, name, cluster.lab
@@ -142,14 +142,14 @@ class Variant:
         return web.parse(self._run(web.wrk(self._cluster.lab, target, keep_alive=False)))
 
     def _throughput(self) -> float:
-        """Gbit/s that have arrived. Raises Unavailable if they took the wrong way."""
+        """Return the received Gbit/s. Raises Unavailable if the data took the wrong path."""
         cluster = self._cluster
         before, seconds = cluster.tunnelled(), report.transfer_seconds(cluster.lab.settings)
         target = ["-c", self._path.address, "-p", str(self._iperf_port)]
-        told = json.loads(self._run(["iperf3", *target, "-l", f"{report.WRITE_KIB}K", "-t", str(seconds), "--json"]))
-        if "error" in told:
-            raise Unavailable(f"iperf3 failed: {told['error']}")
-        arrived = told["end"]["sum_received"]
+        result = json.loads(self._run(["iperf3", *target, "-l", f"{report.WRITE_KIB}K", "-t", str(seconds), "--json"]))
+        if "error" in result:
+            raise Unavailable(f"iperf3 failed: {result['error']}")
+        arrived = result["end"]["sum_received"]
         if (cluster.tunnelled() - before >= arrived["bytes"]) != (self._name in (report.TUNNEL, report.APPSWITCH)):
             raise Unavailable("the tunnel's counter shows that the data took another way")
         return float(arrived["bits_per_second"]) / 1e9
@@ -162,7 +162,7 @@ class Variant:
 
 
 def _tunnel_of(host: Host) -> tuple[str, str]:
-    """Its device and address."""
+    """Return the name and address of the host's tunnel device."""
     [device] = json.loads(host.namespace.ip(f"-json -4 address show to {tunnel.NETWORK}"))
     [address] = (one["local"] for one in device["addr_info"] if one)
     return device["ifname"], address
@@ -173,7 +173,7 @@ def _await_listener(host: Host, address: str, port: int) -> None:
 
 
 def _version(*argv: str) -> str:
-    """Such as `stunnel 5.68`."""
+    """Return a program's name and version, such as `stunnel 5.68`."""
     done = subprocess.run(argv, capture_output=True, text=True, timeout=10)
     lines = (line.split()[:2] for line in (done.stdout + done.stderr).splitlines())
     return next((" ".join(words) for words in lines if words and argv[0].startswith(words[0])), argv[0])

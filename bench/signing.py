@@ -1,6 +1,6 @@
-"""`make sim-signing`: what signatures and the ledger cost a secure cluster. It rewrites one section of docs/scale.md.
+"""`make sim-signing`: measures what signatures and the membership ledger cost a secure cluster, for docs/scale.md.
 
-Bytes and checks are counted in the simulator, so tests/ must be on the path. Processor time is that of the real code.
+Bytes and signature checks are counted in the simulator, so tests/ must be on the path. CPU time is the real code's.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ from .report import signing as report
 from .scale_scenes import VALUE, timings
 
 _EPOCH = 1 << 32
-#: Simulated seconds, after which no host passes a change on any more.
+#: The simulated seconds after which no host gossips a change any more.
 _SETTLED = 2.0
-#: Changes in one sample of processor time.
+#: The number of changes in one sample of CPU time.
 _CHANGES = 10
 
 
 class _Counter:
-    """Signatures of the real size, whose checks are only counted."""
+    """A fake signer. Its signatures have the real size, but it only counts verifications."""
 
     checks = 0
 
@@ -61,7 +61,7 @@ def _checks(host: Host) -> int:
 
 
 def simulate(size: int, signed: bool) -> dict[str, float]:
-    """One change, and then one join. The seed is the same with and without signatures."""
+    """Simulate one change and then one join. The seed is the same with and without signatures."""
     world, kind = World(1, timings(size)), _SignedTables if signed else Tables
     world.keep_events = False
     hosts = formed(world, size, lambda number: {b"s%d" % number: VALUE}, kind)
@@ -73,7 +73,7 @@ def simulate(size: int, signed: bool) -> dict[str, float]:
         return (sum(host.sent_octets for host in hosts) - before) / size
 
     def settle(origin: Host) -> float:
-        """Returns the bytes that each host has sent."""
+        """Run until all hosts have the rows of `origin`. Return the mean bytes that a host has sent."""
         sent, rows = sent_in(_SETTLED), tables(origin).replica.rows(origin.name)
         assert all(tables(host).replica.rows(origin.name) == rows for host in hosts), "a host has missed a row"
         return sent
@@ -99,10 +99,10 @@ def simulate(size: int, signed: bool) -> dict[str, float]:
 
 
 def _milliseconds(action: Callable[[], object]) -> float:
-    """Of processor time."""
-    begun = time.process_time()
+    """Return the CPU time that `action` takes."""
+    started_at = time.process_time()
     action()
-    return 1000 * (time.process_time() - begun)
+    return 1000 * (time.process_time() - started_at)
 
 
 def _signer(name: str) -> Signer:
@@ -110,7 +110,7 @@ def _signer(name: str) -> Signer:
 
 
 def _replica(name: str, keys: dict[str, bytes] | None) -> Replica:
-    """It adds its public key to `keys`. None: it neither signs nor checks."""
+    """Return a replica and add its public key to `keys`. If `keys` is None, it neither signs nor verifies."""
     replica = Replica(name, _EPOCH)
     if keys is not None:
         signer = _signer(name)
@@ -120,12 +120,12 @@ def _replica(name: str, keys: dict[str, bytes] | None) -> Replica:
 
 
 def _key(number: int) -> bytes:
-    """As long as a service's, and in no order."""
+    """Return a pseudo-random row key of the same length as a service's."""
     return hashlib.sha224(b"%d" % number).digest()
 
 
 def change_time(rows: int, signed: bool) -> dict[str, float]:
-    """One changed row of a host with so many: for that host, and for another."""
+    """Measure the CPU time of one change on a host with `rows` rows, both for that host and for a receiver."""
     keys: dict[str, bytes] | None = {} if signed else None
     author, reader = _replica("author", keys), _replica("reader", keys)
     author.change({_key(number): VALUE for number in range(rows)})
@@ -140,7 +140,7 @@ def change_time(rows: int, signed: bool) -> dict[str, float]:
 
 
 def join_timer(size: int, signed: bool) -> Callable[[], dict[str, float]]:
-    """A new host takes in the rows of all others."""
+    """Return a function that times how a new host merges the rows of all others."""
     keys: dict[str, bytes] | None = {} if signed else None
     entries = []
     for number in range(size):
@@ -159,7 +159,7 @@ def join_timer(size: int, signed: bool) -> Callable[[], dict[str, float]]:
 
 
 def ledger_timer(size: int) -> Callable[[], dict[str, float]]:
-    """A ledger with a certificate and an endpoint for each host."""
+    """Return a function that times loading and extending a ledger with a certificate and an endpoint per host."""
     admin = _signer("admin")
     authority = Authority.create(admin, LABEL)
     empty, taken = Ledger(authority), set[str]()
@@ -170,8 +170,8 @@ def ledger_timer(size: int) -> Callable[[], dict[str, float]]:
         der = authority.issue(
             admin, CertificateRequest(name, signer.public, signer.secret), address, "0" * 12, number + 2
         )
-        place = HostEndpoint(f"10.0.{number >> 8}.{number & 255}", 7942, bytes(8), False)
-        return [certificate_statement(der), empty.endpoint_statement(signer, place)]
+        endpoint = HostEndpoint(f"10.0.{number >> 8}.{number & 255}", 7942, bytes(8), False)
+        return [certificate_statement(der), empty.endpoint_statement(signer, endpoint)]
 
     statements, more = [one for number in range(size) for one in statements_of(number)], statements_of(size)
 

@@ -1,4 +1,4 @@
-"""Two tools that others measure UDP with: sockperf, both ways, and iperf 2. What they print is what is taken."""
+"""Measures UDP with standard tools for bench/udp.py: sockperf (latency and throughput) and iperf 2."""
 
 from __future__ import annotations
 
@@ -20,28 +20,28 @@ _IPERF_PORT = "7110"
 
 
 class Place(Protocol):
-    """Where a tool's server and client run."""
+    """The environment in which a tool's server and client run."""
 
     def serve(self, kind: str, argv: list[str], port: str, out: Path | None = None) -> subprocess.Popen[bytes]:
-        """Start a server; it has its port when this returns."""
+        """Start a server, and return when it has bound its port."""
 
     def call(self, *argv: str) -> str:
-        """What the client prints."""
+        """Run a client and return its output."""
 
     def address(self, kind: str) -> str:
-        """Where the client finds that server, as a number."""
+        """Return the IP address at which the client reaches this server."""
 
 
 def measure(lab: Lab, placement: str, places: Mapping[str, Place]) -> None:
-    """All figures of one placement; what is not installed, or fails, is marked as not measured."""
-    for what, cells, run in (
+    """Run both tools for one CPU placement. If a tool is missing or fails, mark its cells as not measured."""
+    for tool, cells, run in (
         ("sockperf", [(case, size) for size in PERF_SIZES for case in (PERF, PERF_CAME, PERF_SENT)], _sockperf),
         ("iperf", [(IPERF, IPERF_SIZE), (PERF_SENT + IPERF, IPERF_SIZE)], _iperf),
     ):
         for name, place in places.items():
             try:
-                need(what)
-                lab.say(f"{what}, {placement}: {name}")
+                need(tool)
+                lab.say(f"{tool}, {placement}: {name}")
                 run(lab, placement, name, place)
             except Unavailable as error:
                 for case, size in cells:
@@ -51,20 +51,20 @@ def measure(lab: Lab, placement: str, places: Mapping[str, Place]) -> None:
 def _sockperf(lab: Lab, placement: str, name: str, place: Place) -> None:
     place.serve("ping", ["sockperf", "sr", "-p", _PORTS["ping"]], _PORTS["ping"])
     for size in PERF_SIZES:
-        words = ("-t", "1", "-m", str(size), "-i")
+        args = ("-t", "1", "-m", str(size), "-i")
         taken = [
-            number(place.call("sockperf", "pp", "-p", _PORTS["ping"], *words, place.address("ping")), "percentile 50")
+            number(place.call("sockperf", "pp", "-p", _PORTS["ping"], *args, place.address("ping")), "percentile 50")
             for _ in range(ROUNDS)
         ]
         kind = f"flow{size}"
         log = lab.folder / f"sockperf-{len(list(lab.folder.iterdir()))}"
         server = place.serve(kind, ["sockperf", "sr", "-p", _PORTS[kind]], _PORTS[kind], log)
-        said = [place.call("sockperf", "tp", "-p", _PORTS[kind], *words, place.address(kind)) for _ in range(ROUNDS)]
-        # The client knows what it sent; the server tells at its end what came.
+        outputs = [place.call("sockperf", "tp", "-p", _PORTS[kind], *args, place.address(kind)) for _ in range(ROUNDS)]
+        # The client reports only what it sent. The server reports what it received when it exits.
         os.killpg(server.pid, signal.SIGINT)
         came = until(lambda log=log: received(log.read_text()), "what sockperf's server says at its end")  # type: ignore[misc]
-        rates = [number(text, "Message Rate") for text in said]
-        sent = sum(number(text, "Total of") for text in said)
+        rates = [number(text, "Message Rate") for text in outputs]
+        sent = sum(number(text, "Total of") for text in outputs)
         where = cell(size, placement)
         lab.results.put(PERF, where, name, taken)
         lab.results.put(PERF_SENT, where, name, rates)
@@ -73,16 +73,16 @@ def _sockperf(lab: Lab, placement: str, name: str, place: Place) -> None:
 
 def _iperf(lab: Lab, placement: str, name: str, place: Place) -> None:
     place.serve("iperf", ["iperf", "-s", "-u", "-p", _IPERF_PORT], _IPERF_PORT)
-    words = ("-u", "-b", "100g", "-t", "1", "-l", str(IPERF_SIZE), "-p", _IPERF_PORT, "-c")
-    taken = [counted(place.call("iperf", *words, place.address("iperf"))) for _ in range(ROUNDS)]
+    args = ("-u", "-b", "100g", "-t", "1", "-l", str(IPERF_SIZE), "-p", _IPERF_PORT, "-c")
+    taken = [counted(place.call("iperf", *args, place.address("iperf"))) for _ in range(ROUNDS)]
     where = cell(IPERF_SIZE, placement)
     lab.results.put(IPERF, where, name, [came for came, _ in taken])
     lab.results.put(PERF_SENT + IPERF, where, name, [sent for _, sent in taken])
 
 
 def number(text: str, after: str) -> float:
-    """The first number after these words, on their line, in what a tool printed. Unavailable when there is none."""
-    # Of a share as in "percentile 50.000" the words have but the beginning.
+    """Return the first number that follows `after` on its line. Raises Unavailable if there is none."""
+    # `after` may end inside a number: "percentile 50" must match "percentile 50.000".
     found = re.search(re.escape(after) + r"(?:\.0+)?+(?![\d.])[^\d\n]*(\d+(?:\.\d+)?)", text)
     if found is None:
         raise Unavailable(f"there is no {after!r} in what sockperf printed")
@@ -90,20 +90,20 @@ def number(text: str, after: str) -> float:
 
 
 def received(text: str) -> float | None:
-    """What sockperf's server says at its end to have received; None when it has said nothing yet."""
+    """Return the message count that sockperf's server prints on exit, or None if it has not printed it yet."""
     found = re.search(r"Total (\d+) messages received", text)
     return float(found[1]) if found else None
 
 
 def arrived(rates: list[float], came: float, sent: float) -> list[float]:
-    """Of each rate of sending the part that came, by what came and was sent in all. Unavailable when nothing was."""
+    """Scale each sending rate by the overall fraction that arrived. Raises Unavailable if nothing was sent."""
     if not sent:
         raise Unavailable("sockperf sent nothing")
-    return [rate * min(1.0, came / sent) for rate in rates]  # the server counts those of the warm-up, too
+    return [rate * min(1.0, came / sent) for rate in rates]  # the server also counts warm-up messages
 
 
 def counted(text: str) -> tuple[float, float]:
-    """Datagrams a second that came, and that were sent, by iperf's "Server Report" (of the server's own time)."""
+    """Return the datagrams per second received and sent, from iperf's "Server Report" and by the server's clock."""
     report = text.partition("Server Report")[2]
     found = re.search(r"-\s*(\d+\.\d+) sec .*\s(\d+)/\s*(\d+) \(", report)
     if found is None or not float(found[1]):

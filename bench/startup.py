@@ -1,4 +1,4 @@
-"""What `appswitch run` adds to the start of a program: `appswitch run -- true`, by the launcher and by Python."""
+"""Measures how much `appswitch run` delays a program's start, with the compiled launcher and without it."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ Measure = Callable[[], float]
 
 
 def run(lab: Lab) -> None:
-    """Start each in turn, a switch being up: wall-clock milliseconds from before the fork to the exit."""
+    """Start the variants in turn under a running switch, and record the milliseconds from fork to exit."""
     with ExitStack() as stack:
         env = dict(os.environ)
         variants: dict[str, list[str]] = {NATIVE: ["true"]}
@@ -49,8 +49,8 @@ def run(lab: Lab) -> None:
 
 
 def _timed(argv: Sequence[str], env: dict[str, str]) -> float:
-    """Milliseconds from start to exit of a program that must succeed."""
-    begin = time.perf_counter_ns()
+    """Return the milliseconds from a program's start to its exit. Raises Unavailable if it fails."""
+    start = time.perf_counter_ns()
     try:
         done = subprocess.run(
             argv,
@@ -62,7 +62,7 @@ def _timed(argv: Sequence[str], env: dict[str, str]) -> float:
         )
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Unavailable(f"`{os.path.basename(argv[0])}` did not run: {error}") from error
-    taken = (time.perf_counter_ns() - begin) / 1e6
+    elapsed = (time.perf_counter_ns() - start) / 1e6
     if done.returncode:
         raise Unavailable(f"exit code {done.returncode}: {brief(done.stderr.decode(errors='replace'))}")
-    return taken
+    return elapsed

@@ -1,4 +1,4 @@
-"""Figures of a run and their medians. Pure."""
+"""Holds the samples of a benchmark run, and computes medians, quantiles and ratios."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ NOT_MEASURED = "not measured"
 
 @dataclass(frozen=True)
 class Figure:
-    """The samples of one cell of a table; none of them, and a reason, when it could not be measured."""
+    """The samples of one table cell. If it could not be measured, it has no samples and a reason."""
 
     samples: tuple[float, ...] = ()
     reason: str = ""
@@ -28,20 +28,20 @@ MISSING = Figure(reason="not part of this run")
 
 @dataclass
 class Results:
-    """Every figure of one run, by (case, cell, variant): say ("throughput", "8 KiB", "bridge")."""
+    """All figures of one run, by (case, cell, variant), such as ("throughput", "8 KiB", "bridge")."""
 
     figures: dict[tuple[str, str, str], Figure] = field(default_factory=dict)
 
     def get(self, case: str, cell: str, variant: str) -> Figure:
-        """The figure of a cell; an empty one when the run did not come to it."""
+        """Return the figure of a cell, or an empty one if the run did not include it."""
         return self.figures.get((case, cell, variant), MISSING)
 
     def has(self, case: str) -> bool:
-        """Whether a case was part of the run."""
+        """Return whether a case was part of the run."""
         return any(one == case for one, _, _ in self.figures)
 
     def median(self, case: str, cell: str, variant: str) -> float | None:
-        """The median of a cell, or None when it was not measured."""
+        """Return the median of a cell, or None if it was not measured."""
         return self.get(case, cell, variant).median
 
     def put(self, case: str, cell: str, variant: str, samples: Sequence[float] = (), reason: str = "") -> None:
@@ -49,14 +49,14 @@ class Results:
         self.figures[case, cell, variant] = Figure(tuple(samples), "" if samples else reason)
 
     def gaps(self) -> Iterator[tuple[str, str, str, str]]:
-        """(case, cell, variant, reason) of every cell that was tried and not measured."""
+        """Yield (case, cell, variant, reason) for every cell that was attempted but not measured."""
         for (case, cell, variant), figure in self.figures.items():
             if not figure.samples:
                 yield case, cell, variant, figure.reason
 
 
 def quantile(samples: Sequence[float], share: float) -> float:
-    """The smallest sample that at least `share` (0 to 1) of the samples do not exceed (nearest rank)."""
+    """Return the smallest sample that at least `share` (0 to 1) of the samples do not exceed (nearest rank)."""
     if not samples:
         raise ValueError("no samples")
     ranked = sorted(samples)
@@ -64,5 +64,5 @@ def quantile(samples: Sequence[float], share: float) -> float:
 
 
 def ratio(above: float | None, below: float | None) -> float | None:
-    """above / below, or None when either is missing or the divisor is 0."""
+    """Return above / below, or None if either is missing or the divisor is 0."""
     return above / below if above is not None and below else None

@@ -1,4 +1,4 @@
-"""Requests per second of Redis and PostgreSQL under their own benchmarks: long connections, and new ones for each."""
+"""Measures Redis and PostgreSQL with their own benchmark tools, over persistent and per-request connections."""
 
 from __future__ import annotations
 
@@ -28,21 +28,21 @@ CLIENTS = 16
 PG_CLIENTS = 4
 TRIAL_REQUESTS = 500
 NEW_CONNECTIONS_FACTOR = 1.5
-"""The length of a run of Redis with new connections, in runs of wrk."""
+"""The duration of a Redis run with new connections, as a multiple of a wrk run's."""
 REDIS_PORT, PG_PORT = 6379, 5432
-PG_USER = "postgres"  # PostgreSQL refuses to be root
+PG_USER = "postgres"  # PostgreSQL refuses to run as root
 
 Measure = Callable[[str], float]
-#: Runs a client where it belongs, and returns its output.
+#: Runs a client in the variant's environment, and returns its output.
 Execute = Callable[[list[str]], str]
-#: (lab, execute, port) → a client: (cell, host) → requests per second.
+#: Takes (lab, execute, port) and returns a client, which maps (cell, host) to requests per second.
 Ask = Callable[[Lab, Execute, int], Callable[[str, str], float]]
-#: (address, port) → the command of a server of its own.
+#: Takes (address, port) and returns the command line of a new server.
 Serve = Callable[[str, int], list[str]]
 
 
 def parse_redis(text: str) -> float:
-    """Requests per second from `redis-benchmark --csv`: a head, and a line that begins "GET","12345.67"."""
+    """Return the requests per second from `redis-benchmark --csv`, whose result line starts "GET","12345.67"."""
     found = re.search(r'^"GET[^"]*","([0-9.]+)"', text, re.MULTILINE)
     if not found:
         raise Unavailable("redis-benchmark reported something unexpected")
@@ -50,7 +50,7 @@ def parse_redis(text: str) -> float:
 
 
 def parse_pgbench(text: str) -> float:
-    """Transactions per second from pgbench's report: "tps = 1234.5 (…)", connections' time included with -C."""
+    """Return the transactions per second from pgbench's "tps = 1234.5 (…)". With -C this includes connecting."""
     found = re.findall(r"^tps = ([0-9.]+)", text, re.MULTILINE)
     if not found:
         raise Unavailable("pgbench reported something unexpected")
@@ -75,27 +75,27 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask)
     def errors(name: str) -> Path:
         return lab.folder / f"{kind}-{name}.err"
 
-    def native(own: ExitStack) -> Measure:
-        there = free_port()
-        process = lab.procs.spawn(server("127.0.0.1", there), err=errors("native"))
-        own.callback(lab.procs.stop, process)
-        wait_listening(process.pid, there)
-        client = ask(lab, lab.procs.run, there)
+    def native(cleanup: ExitStack) -> Measure:
+        native_port = free_port()
+        process = lab.procs.spawn(server("127.0.0.1", native_port), err=errors("native"))
+        cleanup.callback(lab.procs.stop, process)
+        wait_listening(process.pid, native_port)
+        client = ask(lab, lab.procs.run, native_port)
         return lambda cell: client(cell, "127.0.0.1")
 
-    def bridged(own: ExitStack) -> Measure:
+    def bridged(cleanup: ExitStack) -> Measure:
         bridge = Bridge(lab.procs)
         process = lab.procs.spawn([*bridge.server, *server(SERVER_ADDRESS, port)], err=errors("bridge"))
-        own.callback(lab.procs.stop, process)
+        cleanup.callback(lab.procs.stop, process)
         wait_listening(process.pid, port)
         client = ask(lab, lambda argv: lab.procs.run([*bridge.client, *argv]), port)
         return lambda cell: client(cell, SERVER_ADDRESS)
 
-    def appswitch(without: str, own: ExitStack) -> Measure:
-        switch = own.enter_context(lab.switch(without=without))
+    def appswitch(without: str, cleanup: ExitStack) -> Measure:
+        switch = cleanup.enter_context(lab.switch(without=without))
         name = f"bench-{kind}"
         process = lab.procs.spawn(switch.run(*server("0.0.0.0", port), name=name), err=errors("own"), env=switch.env)
-        own.callback(lab.procs.stop, process)
+        cleanup.callback(lab.procs.stop, process)
         switch.wait_service(name, process)
         hosts = dict.fromkeys(cells, name) | {REDIS_BY_ADDRESS: switch.address(name)}
         client = ask(lab, lambda argv: lab.procs.run(switch.run(*argv), env=switch.env), port)
@@ -117,7 +117,7 @@ def redis(lab: Lab) -> Serve:
 
 @dataclass
 class RedisClient:
-    """redis-benchmark against one server."""
+    """Runs redis-benchmark against one server."""
 
     lab: Lab
     execute: Execute
@@ -125,15 +125,15 @@ class RedisClient:
     _rates: dict[str, float] = field(default_factory=dict)
 
     def get(self, host: str, count: float, *options: str) -> float:
-        """Requests per second of one run."""
+        """Run `count` GET requests and return the requests per second."""
         target = ["-h", host, "-p", str(self.port)]
         load = ["-t", "get", "-c", str(CLIENTS), "-n", str(round(count))]
         return parse_redis(self.execute(["redis-benchmark", *target, *load, "--csv", *options]))
 
     def new_connections(self, host: str) -> float:
-        """The same with a new connection for each request.
+        """Return the requests per second with a new connection for each request.
 
-        It takes a count, not a time, and rates differ twentyfold: the previous run sizes the next, a trial the first.
+        redis-benchmark takes a count, not a duration, and rates vary twentyfold, so the last rate sets the count.
         """
         rate = self._rates.get(host) or self.get(host, TRIAL_REQUESTS, "-k", "0")
         count = max(TRIAL_REQUESTS, rate * NEW_CONNECTIONS_FACTOR * self.lab.settings.requests_s)
@@ -155,28 +155,28 @@ def _ask_redis(lab: Lab, execute: Execute, port: int) -> Callable[[str, str], fl
 
 
 def _database(lab: Lab) -> Serve:
-    """Servers that begin with pgbench's tables, each with a copy of its own."""
+    """Create pgbench's tables once, and return a factory of servers that each start with a copy of them."""
     folder = lab.folder / "postgres"
     folder.mkdir()
-    become: list[str] = []
+    as_user: list[str] = []
     if os.geteuid() == 0:
         try:
             user = pwd.getpwnam(PG_USER)
         except KeyError:
             raise Unavailable("PostgreSQL is not installed") from None
         os.chown(folder, user.pw_uid, user.pw_gid)
-        become = ["setpriv", f"--reuid={PG_USER}", f"--regid={user.pw_gid}", "--init-groups", "--"]
+        as_user = ["setpriv", f"--reuid={PG_USER}", f"--regid={user.pw_gid}", "--init-groups", "--"]
     template = str(folder / "template")
     initdb, postgres, pgbench = (_postgres_program(name) for name in ("initdb", "postgres", "pgbench"))
     trust = ["--auth=trust", "--no-sync", "--username=postgres"]
-    lab.procs.run([*become, initdb, "-D", template, *trust], seconds=60)
+    lab.procs.run([*as_user, initdb, "-D", template, *trust], seconds=60)
     with open(Path(template, "pg_hba.conf"), "a") as rules:
         rules.write("host all all 0.0.0.0/0 trust\n")
 
     def command(data: str, address: str, port: int) -> list[str]:
         settings = {"listen_addresses": address, "unix_socket_directories": "", "fsync": "off"}
         words = [word for name, value in settings.items() for word in ("-c", f"{name}={value}")]
-        return [*become, postgres, "-D", data, "-p", str(port), *words]
+        return [*as_user, postgres, "-D", data, "-p", str(port), *words]
 
     port = free_port()
     process = lab.procs.spawn(command(template, "127.0.0.1", port), err=lab.folder / "postgres-first.err")
@@ -198,7 +198,7 @@ def _database(lab: Lab) -> Serve:
 
 
 def _postgres_program(name: str) -> str:
-    """Debian keeps most of PostgreSQL's programs off the path, by version."""
+    """Find a PostgreSQL program. Debian keeps most of them off the path, in a directory per version."""
     found = shutil.which(name) or next(iter(sorted(map(str, Path("/usr/lib/postgresql").glob(f"*/bin/{name}")))), None)
     if found is None:
         raise Unavailable("PostgreSQL is not installed")

@@ -1,4 +1,4 @@
-"""One AppSwitch instance of the run's own, driven through its command line only."""
+"""Starts a private switch (the AppSwitch daemon) for a benchmark, and controls it only through its command line."""
 
 from __future__ import annotations
 
@@ -19,26 +19,26 @@ TAG = "group=bench"
 
 
 def command() -> str:
-    """The `appswitch` command: $APPSWITCH, else the one beside this interpreter."""
+    """Return the `appswitch` executable: $APPSWITCH, or else the one next to this interpreter."""
     return os.environ.get("APPSWITCH") or str(Path(sys.executable).with_name("appswitch"))
 
 
 @dataclass
 class Switch:
-    """A switch in a run directory of its own, up inside `with`; `cpu` pins all its processes to one.
+    """A switch with a private run directory, running inside `with`. `cpu` pins all its processes to one CPU.
 
-    `without`: features of the kernel to be left out (APPSWITCH_WITHOUT).
+    `without` names the features to disable (APPSWITCH_WITHOUT).
     """
 
     procs: Procs
     run_dir: Path
     cpu: int | None = None
     without: str = ""
-    _seen: dict[int, int] = field(default_factory=dict)
+    _start_times: dict[int, int] = field(default_factory=dict)
 
     @property
     def env(self) -> Mapping[str, str]:
-        """What a command needs in its environment to talk to this switch."""
+        """The environment variables that direct a command to this switch."""
         return {"APPSWITCH_RUN_DIR": str(self.run_dir), "APPSWITCH_WITHOUT": self.without}
 
     def __enter__(self) -> Switch:
@@ -71,17 +71,17 @@ class Switch:
             self.procs.run([command(), "down", "--force"], seconds=15.0, env=self.env)
         except Unavailable:
             pass
-        # Whatever `down` left: by pid, and only when it is still the process that `status` named.
-        for pid, born in self._seen.items():
-            if _start_time(pid) == born:
+        # Kill any process that `down` left. The start time guards against a reused pid.
+        for pid, started_at in self._start_times.items():
+            if _start_time(pid) == started_at:
                 try:
                     os.kill(pid, signal.SIGKILL)
                 except ProcessLookupError:
                     pass
-        self._seen.clear()
+        self._start_times.clear()
 
     def status(self) -> dict[str, Any]:
-        """`appswitch status -o json`. Raises Unavailable when the switch does not answer."""
+        """Return the result of `appswitch status -o json`. Raises Unavailable if the switch does not answer."""
         text = self.procs.run([command(), "status", "-o", "json"], seconds=10.0, env=self.env)
         try:
             answer = json.loads(text)
@@ -89,21 +89,21 @@ class Switch:
         except (ValueError, TypeError, KeyError, AttributeError) as error:
             raise Unavailable("`appswitch status -o json` did not print what was expected") from error
         for pid in pids:
-            born = _start_time(pid)
-            if born is not None:
-                self._seen.setdefault(pid, born)
+            started_at = _start_time(pid)
+            if started_at is not None:
+                self._start_times.setdefault(pid, started_at)
         result: dict[str, Any] = answer
         return result
 
     def traps(self) -> int:
-        """Number of traps answered so far (`traps` in the status)."""
+        """Return the number of trapped system calls that the switch has answered."""
         value = self.status().get("traps")
         if not isinstance(value, int):
             raise Unavailable("`appswitch status` does not tell the number of traps")
         return value
 
     def pids(self) -> dict[int, str]:
-        """pid → role of every process of the switch."""
+        """Return the role of each of the switch's processes, by pid."""
         rows = self.status().get("processes") or []
         found = {int(row["pid"]): str(row.get("role", "?")) for row in rows}
         if not found:
@@ -113,12 +113,12 @@ class Switch:
     def run(
         self, *argv: str, name: str | None = None, transport: str = "auto", options: Sequence[str] = ()
     ) -> list[str]:
-        """The command line that runs a program under this switch, with a name if others are to find it."""
+        """Return the command line that runs a program under this switch. A server needs a `name` to be found."""
         identity = ["--name", name] if name else []
         return [command(), "run", *identity, "--tag", TAG, "--transport", transport, *options, "--", *argv]
 
     def wait_service(self, name: str, server: subprocess.Popen[bytes]) -> None:
-        """Wait until the service table shows that `name` listens; Unavailable when the server ends first."""
+        """Wait until the service table lists `name`. Raises Unavailable if the server exits first."""
 
         def listed() -> bool:
             if server.poll() is not None:
@@ -129,7 +129,7 @@ class Switch:
         until(listed, f"the row of {name} in `appswitch services`", 15.0, pause=0.1)
 
     def address(self, name: str) -> str:
-        """The virtual IP of a service that `wait_service` has seen."""
+        """Return the virtual IP of a service that `wait_service` has seen."""
         text = self.procs.run([command(), "services", "-o", "json"], seconds=10.0, env=self.env)
         for row in json.loads(text):
             if row["name"] == name:
@@ -138,7 +138,7 @@ class Switch:
 
 
 def _start_time(pid: int) -> int | None:
-    """Start time of a process in ticks since boot (proc_pid_stat(5), field 22), or None when it is gone."""
+    """Return a process's start time in ticks since boot (proc_pid_stat(5), field 22), or None if it is gone."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -147,9 +147,9 @@ def _start_time(pid: int) -> int | None:
 
 
 def context_switches(pids: Sequence[int]) -> int:
-    """Voluntary and involuntary context switches of all threads of these processes since they started.
+    """Return the total voluntary and involuntary context switches of all threads of these processes.
 
-    Unlike asking the switch, reading /proc does not wake it. Raises Unavailable when one of them is gone.
+    Unlike querying the switch, reading /proc does not wake it. Raises Unavailable if a process is gone.
     """
     total = 0
     for pid in pids:
@@ -166,7 +166,7 @@ def context_switches(pids: Sequence[int]) -> int:
 
 
 def pss_kib(pids: Sequence[int]) -> int:
-    """Sum of the proportional set sizes of these processes in KiB (/proc/PID/smaps_rollup)."""
+    """Return the total proportional set size of these processes in KiB (/proc/PID/smaps_rollup)."""
     total = 0
     for pid in pids:
         try:

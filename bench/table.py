@@ -1,4 +1,4 @@
-"""The service table with 100,000 services in it: look-ups, connects, listen() beside a bulk write, size, memory."""
+"""Benchmarks a table of 100,000 services: lookups, connects, listen() during a bulk write, size and memory."""
 
 from __future__ import annotations
 
@@ -32,17 +32,17 @@ Measure = Callable[[str], float]
 
 
 def run(lab: Lab) -> None:
-    """Two switches, one with few rows of another host and one with many, measured in turn."""
+    """Compare two switches, whose tables hold few and many services of another host."""
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
         switches: dict[str, Switch] = {}
         for variant in COUNTS:
-            lab.offer(variants, CASE, [CONNECT, STIRRED], variant, partial(_ready, lab, variant, switches), stack)
+            lab.offer(variants, CASE, [CONNECT, STIRRED], variant, partial(_set_up, lab, variant, switches), stack)
         for variant, switch in switches.items():
-            _in_part(lab, variant, [LOOK, NAME], partial(_look, lab, switch))
+            _measure_or_skip(lab, variant, [LOOK, NAME], partial(_measure_lookups, lab, switch))
         lab.alternate(CASE, [CONNECT, STIRRED], variants, partial(lab.results.put, CASE))
         for variant, switch in switches.items():
-            _in_part(lab, variant, [PSS, LISTING], partial(_size, lab, switch))
+            _measure_or_skip(lab, variant, [PSS, LISTING], partial(_measure_size, lab, switch))
     cells = [LISTEN, LISTEN_MOST]
     with ExitStack() as stack:
         try:
@@ -50,35 +50,35 @@ def run(lab: Lab) -> None:
         except Unavailable as error:
             lab.skip(CASE, cells, BULK, str(error))
         else:
-            _in_part(lab, BULK, cells, partial(_waits, lab, switch))
+            _measure_or_skip(lab, BULK, cells, partial(_measure_listen, lab, switch))
 
 
-def _in_part(lab: Lab, variant: str, cells: list[str], measure: Callable[[str], None]) -> None:
-    """What cannot be measured is said, and the rest goes on."""
+def _measure_or_skip(lab: Lab, variant: str, cells: list[str], measure: Callable[[str], None]) -> None:
+    """Run one measurement. If it is unavailable, mark its cells as skipped instead of failing."""
     try:
         measure(variant)
     except Unavailable as error:
         lab.skip(CASE, cells, variant, str(error))
 
 
-def _rows(*words: object) -> list[str]:
-    return [sys.executable, "-m", "bench.rows", *map(str, words)]
+def _rows_command(*args: object) -> list[str]:
+    return [sys.executable, "-m", "bench.rows", *map(str, args)]
 
 
 def _table(switch: Switch) -> Path:
     return switch.run_dir / "table"
 
 
-def _ready(lab: Lab, variant: str, switches: dict[str, Switch], own: ExitStack) -> Measure:
-    """A switch with that many rows and a server of its own; connects to it are measured on one core."""
-    switch = own.enter_context(lab.switch(CPU))
+def _set_up(lab: Lab, variant: str, switches: dict[str, Switch], cleanup: ExitStack) -> Measure:
+    """Start a switch with the variant's rows and a server. Return a function that times connects on one core."""
+    switch = cleanup.enter_context(lab.switch(CPU))
     lab.say(f"{CASE}: {variant}")
     port = str(transactions.SERVICE_PORT)
     argv = switch.run(*lab.transact, "server", "0.0.0.0", port, "blocking", name="bench-table")
     server = lab.procs.spawn(argv, env=switch.env, cpu=CPU)
-    own.callback(lab.procs.stop, server)
-    switch.wait_service("bench-table", server)  # before the rest: the listing grows with it
-    lab.procs.run(_rows("fill", _table(switch), HOST, COUNTS[variant]), seconds=120.0)
+    cleanup.callback(lab.procs.stop, server)
+    switch.wait_service("bench-table", server)  # before filling the table, which slows the listing
+    lab.procs.run(_rows_command("fill", _table(switch), HOST, COUNTS[variant]), seconds=120.0)
     switches[variant] = switch
 
     def measure(cell: str) -> float:
@@ -86,7 +86,7 @@ def _ready(lab: Lab, variant: str, switches: dict[str, Switch], own: ExitStack) 
         client = switch.run(*lab.transact, "client", "bench-table", port, str(count // 10), str(count))
         stir: subprocess.Popen[bytes] | None = None
         if cell == STIRRED:
-            stir = lab.procs.spawn(_rows("stir", _table(switch), 60))
+            stir = lab.procs.spawn(_rows_command("stir", _table(switch), 60))
         try:
             return transactions.parse(lab.procs.run(client, env=switch.env, cpu=CPU)).connect
         finally:
@@ -96,20 +96,20 @@ def _ready(lab: Lab, variant: str, switches: dict[str, Switch], own: ExitStack) 
     return measure
 
 
-def _look(lab: Lab, switch: Switch, variant: str) -> None:
+def _measure_lookups(lab: Lab, switch: Switch, variant: str) -> None:
     found: dict[str, list[float]] = {LOOK: [], LOOK_P99: [], NAME: [], NAME_P99: []}
     for _ in range(lab.settings.rounds):
-        text = lab.procs.run(_rows("look", _table(switch), HOST, COUNTS[variant], LOOKS), seconds=60.0)
+        text = lab.procs.run(_rows_command("look", _table(switch), HOST, COUNTS[variant], LOOKS), seconds=60.0)
         pairs = [[int(word) / 1000 for word in line.split()] for line in text.splitlines()]
-        for column, median, most in ((0, LOOK, LOOK_P99), (1, NAME, NAME_P99)):
+        for column, median, p99 in ((0, LOOK, LOOK_P99), (1, NAME, NAME_P99)):
             samples = [pair[column] for pair in pairs]
             found[median].append(quantile(samples, 0.5))
-            found[most].append(quantile(samples, 0.99))
+            found[p99].append(quantile(samples, 0.99))
     for cell, figures in found.items():
         lab.results.put(CASE, cell, variant, figures)
 
 
-def _size(lab: Lab, switch: Switch, variant: str) -> None:
+def _measure_size(lab: Lab, switch: Switch, variant: str) -> None:
     lab.results.put(CASE, SIZE, variant, [(_table(switch) / "data.mdb").stat().st_size / 2**20])
     lab.results.put(CASE, PSS, variant, [pss_kib(list(switch.pids())) / 1024])
     text = lab.procs.run([*_TIMED, command(), "services", "-o", "json"], seconds=60.0, env=switch.env)
@@ -125,17 +125,17 @@ _TIMED = [
 ]
 
 
-def _waits(lab: Lab, switch: Switch, variant: str) -> None:
-    """A program that listens again and again until a file is there, alone at first, then beside a bulk write."""
-    for name, beside in (
+def _measure_listen(lab: Lab, switch: Switch, variant: str) -> None:
+    """Measure the latency of listen(), first on an idle switch and then during a bulk write."""
+    for name, background in (
         (IDLE, [sys.executable, "-c", f"import time; time.sleep({SECONDS_IDLE})"]),
-        (variant, _rows("fill", _table(switch), "bulk", COUNTS[MANY])),
+        (variant, _rows_command("fill", _table(switch), "bulk", COUNTS[MANY])),
     ):
         lab.say(f"{CASE}: {name}")
         end, out = lab.folder / f"{CASE} end {name}", lab.folder / f"{CASE} waits {name}"
-        program = lab.procs.spawn(switch.run(*_rows("listen", end)), out=out, env=switch.env)
+        program = lab.procs.spawn(switch.run(*_rows_command("listen", end)), out=out, env=switch.env)
         try:
-            lab.procs.run(beside, seconds=120.0)
+            lab.procs.run(background, seconds=120.0)
             end.touch()
             program.wait(30.0)
         except subprocess.TimeoutExpired:

@@ -1,7 +1,7 @@
-"""iperf 2 throughput by write size: native loopback, bridge and AppSwitch.
+"""Measures iperf 2 throughput by write size, over native loopback, a bridge and AppSwitch.
 
-Measured with the scheduler free to place client and server, and with both pinned to one processor: free placement makes
-runs differ by tens of per cent on small machines.
+Client and server run both unpinned and pinned to one CPU, because unpinned runs differ by tens of per cent on small
+machines.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ Measure = Callable[[str], float]
 
 
 def cell_name(size: str, placement: str) -> str:
-    """The name of a cell: say "64 KiB, one core"."""
+    """Return a cell's name, such as "64 KiB, one core"."""
     return f"{size}, {placement}"
 
 
 def parse_csv(line: str) -> float:
-    """Gbit/s from a line of `iperf -y C`: date, 2 addresses with ports, id, interval, bytes, bit/s."""
+    """Return Gbit/s from a line of `iperf -y C`: date, 2 addresses with ports, id, interval, bytes, bit/s."""
     fields = line.strip().split(",")
     if len(fields) < 9 or not fields[8].isdigit():
         raise Unavailable(f"iperf reported something unexpected: {line.strip()[:80]!r}")
@@ -45,9 +45,9 @@ def parse_csv(line: str) -> float:
 
 @dataclass
 class Iperf:
-    """A running iperf server and the way to send to it.
+    """A running iperf server and its client's command line.
 
-    Throughput is taken from the server's report: only what arrived counts.
+    Throughput comes from the server's report, so only data that arrived counts.
     """
 
     lab: Lab
@@ -74,16 +74,16 @@ class Iperf:
         return parse_csv(until(reported, "the iperf server's report", 5.0))
 
     def command(self, size: str, seconds: float) -> list[str]:
-        """The client's command line for a write size."""
+        """Return the client's command line for a write size."""
         return [*self.client, "-l", str(SIZES[size]), "-t", f"{seconds:g}", "-y", "C"]
 
     def _lines(self) -> list[str]:
-        # A line counts when it is complete.
+        # Ignore a last line that is still being written.
         return [line for line in self.report.read_text().splitlines(keepends=True) if line.endswith("\n")]
 
 
 def run(lab: Lab) -> None:
-    """Measure throughput, and then the traps between connect and close."""
+    """Measure throughput, and then count the system calls that are trapped during a transfer."""
     need("iperf")
     cells = [cell_name(size, placement) for placement in PLACEMENTS for size in SIZES]
     with ExitStack() as stack:
@@ -91,18 +91,18 @@ def run(lab: Lab) -> None:
         switches: list[Switch] = []
         programs: list[Iperf] = []
 
-        def appswitch(own: ExitStack) -> Measure:
-            switch = own.enter_context(lab.switch())
-            servers = {place: _appswitch(lab, own, switch, place) for place in PLACEMENTS}
+        def appswitch(cleanup: ExitStack) -> Measure:
+            switch = cleanup.enter_context(lab.switch())
+            servers = {place: _appswitch(lab, cleanup, switch, place) for place in PLACEMENTS}
             switches.append(switch)
             programs.append(servers[FREE])
             return _choose(servers)
 
-        lab.offer(variants, CASE, cells, BRIDGE, lambda own: _bridge(lab, own), stack)
-        lab.offer(variants, CASE, cells, LOOPBACK, lambda own: _loopback(lab, own), stack)
+        lab.offer(variants, CASE, cells, BRIDGE, lambda cleanup: _bridge(lab, cleanup), stack)
+        lab.offer(variants, CASE, cells, LOOPBACK, lambda cleanup: _loopback(lab, cleanup), stack)
         lab.offer(variants, CASE, cells, APPSWITCH, appswitch, stack)
         lab.alternate(CASE, cells, variants, lambda cell, name, taken: lab.results.put(CASE, cell, name, taken))
-        size = next(iter(SIZES))  # the smallest writes are the most calls
+        size = next(iter(SIZES))  # the smallest writes make the most system calls
         try:
             if not programs:
                 raise Unavailable(lab.results.get(CASE, cells[0], APPSWITCH).reason)
@@ -121,60 +121,60 @@ def _choose(servers: dict[str, Iperf]) -> Measure:
 
 def _iperf(
     lab: Lab,
-    own: ExitStack,
+    cleanup: ExitStack,
     name: str,
     placement: str,
     server: Sequence[str],
     client: Sequence[str],
     env: Mapping[str, str] | None = None,
 ) -> Iperf:
-    """Start a server (`-s` and what follows is the caller's) that reports into a file of its own."""
+    """Start the `server` command, with its report going to a new file."""
     report = lab.folder / f"iperf-{name}-{placement.replace(' ', '-')}.csv"
     report.touch()
     cpu = PLACEMENTS[placement]
     process = lab.procs.spawn(server, out=report, err=report.with_suffix(".err"), env=env, cpu=cpu)
-    own.callback(lab.procs.stop, process)
+    cleanup.callback(lab.procs.stop, process)
     return Iperf(lab, process, report, client, env or {}, cpu)
 
 
-def _loopback(lab: Lab, own: ExitStack) -> Measure:
+def _loopback(lab: Lab, cleanup: ExitStack) -> Measure:
     servers = {}
     for placement in PLACEMENTS:
         port = free_port()
         server = ["iperf", "-s", "-B", "127.0.0.1", "-p", str(port), "-y", "C"]
         client = ["iperf", "-c", "127.0.0.1", "-p", str(port)]
-        servers[placement] = _iperf(lab, own, "loopback", placement, server, client)
+        servers[placement] = _iperf(lab, cleanup, "loopback", placement, server, client)
         wait_listening(servers[placement].server.pid, port)
     return _choose(servers)
 
 
-def _bridge(lab: Lab, own: ExitStack) -> Measure:
+def _bridge(lab: Lab, cleanup: ExitStack) -> Measure:
     net = Bridge(lab.procs)
     servers = {}
     for number, placement in enumerate(PLACEMENTS):
         port = SERVICE_PORT + number
         server = [*net.server, "iperf", "-s", "-p", str(port), "-y", "C"]
         client = [*net.client, "iperf", "-c", SERVER_ADDRESS, "-p", str(port)]
-        servers[placement] = _iperf(lab, own, "bridge", placement, server, client)
+        servers[placement] = _iperf(lab, cleanup, "bridge", placement, server, client)
         wait_listening(servers[placement].server.pid, port)
     return _choose(servers)
 
 
-def _appswitch(lab: Lab, own: ExitStack, switch: Switch, placement: str) -> Iperf:
+def _appswitch(lab: Lab, cleanup: ExitStack, switch: Switch, placement: str) -> Iperf:
     name = f"bench-iperf-{placement.replace(' ', '-')}"
     port = SERVICE_PORT + list(PLACEMENTS).index(placement)
     server = switch.run("iperf", "-s", "-p", str(port), "-y", "C", name=name)
     client = switch.run("iperf", "-c", name, "-p", str(port))
-    iperf = _iperf(lab, own, "appswitch", placement, server, client, switch.env)
+    iperf = _iperf(lab, cleanup, "appswitch", placement, server, client, switch.env)
     switch.wait_service(name, iperf.server)
     return iperf
 
 
 def _count_traps(lab: Lab, size: str, switch: Switch, iperf: Iperf) -> None:
-    """Count the traps of a second in the middle of a transfer, by the switch's word and by the kernel's.
+    """Count the trapped system calls during one second in the middle of a transfer.
 
-    A trap wakes a process of the switch, so the context switches of these processes are a second witness.
-    They are read between the two questions to the switch, which wake it too.
+    Each trap wakes a process of the switch, so the kernel's count of context switches confirms the switch's counter.
+    That count is read between the two status queries, which also wake the switch.
     """
     client = lab.procs.spawn(iperf.command(size, 4.0), env=iperf.env)
     try:
@@ -187,7 +187,7 @@ def _count_traps(lab: Lab, size: str, switch: Switch, iperf: Iperf) -> None:
         until(flowing, "data in flight")
         pids = list(switch.pids())
         traps_before = switch.traps()
-        # The question itself must have died away: the switch is quiet when nothing moves for a moment.
+        # Wait until the switch has finished handling that query.
         switches_before = _quiet(pids)
         bytes_before = _written(client.pid)
         try:
@@ -207,7 +207,7 @@ def _count_traps(lab: Lab, size: str, switch: Switch, iperf: Iperf) -> None:
 
 
 def _quiet(pids: list[int]) -> int:
-    """Context switches of these processes, read after a tenth of a second without one (or after a second)."""
+    """Return these processes' context switches once they have been idle for 0.1 s, or after a second."""
     seen = context_switches(pids)
     for _ in range(10):
         time.sleep(0.1)
@@ -218,7 +218,7 @@ def _quiet(pids: list[int]) -> int:
 
 
 def _written(pid: int) -> int:
-    """Bytes that a process has passed to write(2) (proc_pid_io(5))."""
+    """Return the bytes that a process has passed to write(2) (proc_pid_io(5))."""
     try:
         for line in Path(f"/proc/{pid}/io").read_text().splitlines():
             if line.startswith("wchar:"):

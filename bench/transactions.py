@@ -1,4 +1,4 @@
-"""Connect + accept + 1 byte each way + close, blocking and polling server, native loopback and AppSwitch."""
+"""Times transactions (connect, accept, 1 byte each way, close) over native loopback and under AppSwitch."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ OVER_TCP = " over TCP"
 SERVICE_PORT = 7000
 CPU = 0
 UNPINNED_FACTOR = 3
-"""Unpinned runs are longer, so that ticks of 10 ms resolve their idle cores; not the slow ones without the core."""
+"""Lengthens unpinned runs, so that 10 ms ticks resolve idle time. Runs without the compiled core are long enough."""
 
 
 @dataclass(frozen=True)
 class Taken:
-    """One run of the client in µs: median and 90th percentile of a transaction, medians of its parts."""
+    """One client run in µs: the median and 90th percentile of a transaction, and the medians of its phases."""
 
     median: float
     p90: float
@@ -37,7 +37,7 @@ class Taken:
 
 
 def parse(text: str) -> Taken:
-    """Read the client's lines, each nanoseconds in connect, exchange and close."""
+    """Parse the client's output, in which each line has the nanoseconds of connect, exchange and close."""
     rows = [[int(word) / 1000 for word in line.split()] for line in text.splitlines()]
     if not rows or any(len(row) != 3 for row in rows):
         raise Unavailable("the transaction client printed something unexpected")
@@ -50,12 +50,12 @@ Measure = Callable[[str], Taken]
 
 
 def cells_of(placement: str) -> list[str]:
-    """The names of rows: say "polling server, one core"."""
+    """Return the cell names of a CPU placement, such as "polling server, one core"."""
     return [f"{server} server{way}, {placement}" for way in ("", OVER_TCP) for server in SERVERS]
 
 
 def run(lab: Lab) -> None:
-    """Measure each placement with a switch of its own, so that the switch's processes are placed alike."""
+    """Measure each CPU placement with a new switch, so that the switch's processes are pinned in the same way."""
     for placement, cpu in ((PINNED, CPU), (UNPINNED, None)):
         cells = cells_of(placement)
         with ExitStack() as stack:
@@ -63,38 +63,38 @@ def run(lab: Lab) -> None:
             lab.offer(variants, CASE, cells, NATIVE, partial(_native, lab, cpu), stack)
             for name, without in lab.BOTH_WAYS.items():
                 lab.offer(variants, CASE, cells, name, partial(_appswitch, lab, cpu, without), stack)
-            lab.alternate(CASE, cells, variants, partial(_keep, lab), reference=lab.NO_CORE)
+            lab.alternate(CASE, cells, variants, partial(_record, lab), reference=lab.NO_CORE)
 
 
-def _keep(lab: Lab, cell: str, variant: str, taken: list[Taken]) -> None:
+def _record(lab: Lab, cell: str, variant: str, taken: list[Taken]) -> None:
     put = lab.results.put
-    put(CASE, cell, variant, [one.median for one in taken])
-    put(f"{CASE} {P90}", cell, variant, [one.p90 for one in taken])
-    put(f"{CASE} {CONNECT}", cell, variant, [one.connect for one in taken])
-    put(f"{CASE} {EXCHANGE}", cell, variant, [one.exchange for one in taken])
-    put(f"{CASE} {CLOSE}", cell, variant, [one.close for one in taken])
+    put(CASE, cell, variant, [timing.median for timing in taken])
+    put(f"{CASE} {P90}", cell, variant, [timing.p90 for timing in taken])
+    put(f"{CASE} {CONNECT}", cell, variant, [timing.connect for timing in taken])
+    put(f"{CASE} {EXCHANGE}", cell, variant, [timing.exchange for timing in taken])
+    put(f"{CASE} {CLOSE}", cell, variant, [timing.close for timing in taken])
 
 
 def counts(lab: Lab, factor: int = 1) -> list[str]:
-    """How often the client does it: to warm up, and measured."""
+    """Return the client's arguments for the numbers of warm-up and measured transactions."""
     count = factor * lab.settings.transactions
     return [str(count // 10), str(count)]
 
 
 def _server(
-    procs: Procs, own: ExitStack, argv: Sequence[str], cpu: int | None, switch: Switch | None
+    procs: Procs, cleanup: ExitStack, argv: Sequence[str], cpu: int | None, switch: Switch | None
 ) -> subprocess.Popen[bytes]:
     server = procs.spawn(argv, env=switch.env if switch else None, cpu=cpu)
-    own.callback(procs.stop, server)
+    cleanup.callback(procs.stop, server)
     return server
 
 
-def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
+def _native(lab: Lab, cpu: int | None, cleanup: ExitStack) -> Measure:
     repeats = counts(lab, UNPINNED_FACTOR if cpu is None else 1)
     ports: dict[str, str] = {}
     for mode in SERVERS:
         ports[mode] = str(free_port())
-        server = _server(lab.procs, own, [*lab.transact, "server", "127.0.0.1", ports[mode], mode], cpu, None)
+        server = _server(lab.procs, cleanup, [*lab.transact, "server", "127.0.0.1", ports[mode], mode], cpu, None)
         wait_listening(server.pid, int(ports[mode]))
 
     def measure(cell: str) -> Taken:
@@ -104,14 +104,14 @@ def _native(lab: Lab, cpu: int | None, own: ExitStack) -> Measure:
     return measure
 
 
-def _appswitch(lab: Lab, cpu: int | None, without: str, own: ExitStack) -> Measure:
-    switch = own.enter_context(lab.switch(cpu, without))
+def _appswitch(lab: Lab, cpu: int | None, without: str, cleanup: ExitStack) -> Measure:
+    switch = cleanup.enter_context(lab.switch(cpu, without))
     repeats = counts(lab, UNPINNED_FACTOR if cpu is None and not without else 1)
     ports = {mode: SERVICE_PORT + number for number, mode in enumerate(SERVERS)}
     for mode, port in ports.items():
         name = f"bench-{mode}"
         argv = switch.run(*lab.transact, "server", "0.0.0.0", str(port), mode, name=name)
-        server = _server(lab.procs, own, argv, cpu, switch)
+        server = _server(lab.procs, cleanup, argv, cpu, switch)
         switch.wait_service(name, server)
 
     def measure(cell: str) -> Taken:

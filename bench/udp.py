@@ -1,5 +1,6 @@
-"""UDP: exchanges and one-way rates: `python -m bench.udp [--quick] [--again] [--write DIR]` writes
-docs/udp-benchmarks.md.
+"""Measures UDP round trips and one-way rates, and writes docs/udp-benchmarks.md.
+
+Usage: `python -m bench.udp [--quick] [--again] [--write DIR]`.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ ECHO, SINK = "7000", "7001"
 
 
 class Ends:
-    """An echo and a sink, and what a client's command begins with. `host`: where it finds them."""
+    """The echo and sink servers of one variant. `server` and `client` are command prefixes; clients send to `host`."""
 
     def __init__(self, lab: Lab, own: ExitStack, server: Sequence[str], client: Sequence[str], host: str) -> None:
         self._lab, self._client, self._host = lab, client, host
@@ -49,14 +50,14 @@ class Ends:
         self._server, self._own = server, own
 
     def begin(self, listen: str = "0.0.0.0", names: tuple[str, str] | None = None) -> Ends:
-        """Start the two."""
+        """Start the echo server and the sink."""
         for kind, port in (("echo", ECHO), ("sink", SINK)):
             out = self._log if kind == "sink" else None
             self.serve(kind, [*self._lab.udp, kind, listen, port], port, out)
         return self
 
     def serve(self, kind: str, argv: list[str], port: str, out: Path | None = None) -> subprocess.Popen[bytes]:
-        """Start a server; it has its port when this returns. It ends with the others."""
+        """Start a server, and return when it has bound its port. It is stopped with the other servers."""
         env = None
         if self.switch is not None:
             argv, env = self.switch.run(*argv, name=f"bench-{kind}"), self.switch.env
@@ -69,31 +70,31 @@ class Ends:
         return proc
 
     def call(self, *argv: str) -> str:
-        """What a client prints."""
-        words, env = list(argv), None
+        """Run a client and return its output."""
+        args, env = list(argv), None
         if self.switch is not None:
-            words, env = self.switch.run(*argv), self.switch.env
-        return self._lab.procs.run([*self._client, *words], env=env, cpu=self.cpu, seconds=60.0)
+            args, env = self.switch.run(*argv), self.switch.env
+        return self._lab.procs.run([*self._client, *args], env=env, cpu=self.cpu, seconds=60.0)
 
     def address(self, kind: str) -> str:
-        """Where a client finds this server, as a number."""
+        """Return the IP address at which a client reaches this server."""
         return self._host if self.switch is None else self.switch.address(f"bench-{kind}")
 
-    def _run(self, *words: str) -> str:
-        return self.call(*self._lab.udp, *words)
+    def _run(self, *args: str) -> str:
+        return self.call(*self._lab.udp, *args)
 
-    def _at(self, kind: str) -> str:
+    def _server_host(self, kind: str) -> str:
         return f"bench-{kind}" if self.switch is not None else self._host
 
     def ask(self, size: int) -> float:
-        """Median microseconds of an exchange, when enough have been made for the kernel to carry the others on."""
+        """Return the median round trip in µs, after a warm-up that lets the kernel take over the forwarding."""
         count = self._lab.settings.transactions
-        return _median(self._run("ask", self._at("echo"), ECHO, str(2 * count), str(count), str(size)))
+        return _median(self._run("ask", self._server_host("echo"), ECHO, str(2 * count), str(count), str(size)))
 
     def flood(self, size: int, seconds: float) -> tuple[float, float]:
-        """Datagrams a second that came, and that were sent."""
+        """Return the datagrams per second that were received and that were sent."""
         before = len(self._log.read_text().splitlines())
-        sent = int(self._run("flood", self._at("sink"), SINK, str(seconds), str(size)))
+        sent = int(self._run("flood", self._server_host("sink"), SINK, str(seconds), str(size)))
         lines = until(lambda: self._log.read_text().splitlines()[before:], "the sink's count")
         count, taken = map(int, lines[0].split())
         return 1e9 * count / max(1, taken), sent / seconds
@@ -104,7 +105,7 @@ def _median(text: str) -> float:
 
 
 def _is_bound(pid: int, port: int) -> bool:
-    """Whether somebody in the process's network namespace has the UDP port (proc_net_udp, column 1)."""
+    """Return whether the UDP port is bound in the process's network namespace (proc_net_udp, column 1)."""
     rows = Path(f"/proc/{pid}/net/udp").read_text().splitlines()[1:]
     return any(int(row.split()[1].rpartition(":")[2], 16) == port for row in rows)
 
@@ -133,11 +134,11 @@ def _relayed(lab: Lab, cpu: int | None, own: ExitStack) -> Ends:
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
-    """All figures, each placement with servers and a switch of its own."""
+    """Run all measurements, with new servers and switches for each CPU placement."""
     seconds = lab.settings.transfer_s
     for placement, cpu in ((PINNED, 0), (UNPINNED, None)):
         with ExitStack() as stack:
-            made: dict[str, Ends] = {}
+            variants: dict[str, Ends] = {}
             for name, make in (
                 (NATIVE, _native),
                 (BRIDGE, _bridge),
@@ -145,15 +146,15 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
                 (APPSWITCH, _appswitch),
             ):
                 try:
-                    made[name] = partial(make, lab, cpu)(stack)
+                    variants[name] = partial(make, lab, cpu)(stack)
                 except Unavailable as error:
                     lab.skip(EXCHANGE, [cell(size, placement) for size in SIZES], name, str(error))
-            _alternate(lab, EXCHANGE, placement, made, lambda ends, size: (ends.ask(size),), (EXCHANGE,))
-            _alternate(lab, ONE_WAY, placement, made, lambda ends, size: ends.flood(size, seconds), (ONE_WAY, SENT))
+            _alternate(lab, EXCHANGE, placement, variants, lambda ends, size: (ends.ask(size),), (EXCHANGE,))
+            _alternate(lab, ONE_WAY, placement, variants, lambda ends, size: ends.flood(size, seconds), (ONE_WAY, SENT))
             if placement == PINNED:
-                sockperf.measure(lab, placement, made)
-            if RELAYED in made:
-                times = [_relay_time(lab, made[RELAYED]) for _ in range(3)]
+                sockperf.measure(lab, placement, variants)
+            if RELAYED in variants:
+                times = [_relay_time(lab, variants[RELAYED]) for _ in range(3)]
                 lab.results.put(CPU_TIME, placement, RELAYED, times)
 
 
@@ -161,7 +162,7 @@ def _alternate(
     lab: Lab,
     what: str,
     placement: str,
-    made: dict[str, Ends],
+    variants: dict[str, Ends],
     do: Callable[[Ends, int], tuple[float, ...]],
     cases: tuple[str, ...],
 ) -> None:
@@ -169,7 +170,7 @@ def _alternate(
     for number in range(1, lab.settings.rounds + 1):
         lab.say(f"{what}, {placement}: round {number} of {lab.settings.rounds}")
         for size in SIZES:
-            for name, ends in made.items():
+            for name, ends in variants.items():
                 for case, value in zip(cases, do(ends, size), strict=True):
                     taken.setdefault((case, size, name), []).append(value)
     for (case, size, name), samples in taken.items():
@@ -177,22 +178,22 @@ def _alternate(
 
 
 def _relay_time(lab: Lab, ends: Ends) -> float:
-    """Processor time of the relay in µs for each datagram that it carries, in exchanges of 100 bytes."""
+    """Return the relay's CPU time in µs per forwarded datagram, in round trips of 100 bytes."""
     assert ends.switch is not None
     [relay] = [pid for pid, role in ends.switch.pids().items() if role == RELAY]
-    before, carried = _ticks(relay), _carried(ends.switch)
+    before, carried = _ticks(relay), _relayed_count(ends.switch)
     for _ in range(5):
         ends.ask(SIZES[0])
-    ticks, count = _ticks(relay) - before, _carried(ends.switch) - carried
+    ticks, count = _ticks(relay) - before, _relayed_count(ends.switch) - carried
     return 1e6 * ticks / os.sysconf("SC_CLK_TCK") / max(1, count)
 
 
-def _carried(switch: Switch) -> int:
+def _relayed_count(switch: Switch) -> int:
     return int(switch.status()["counters"]["datagrams"])
 
 
 def _ticks(pid: int) -> int:
-    """User and system time so far (proc_pid_stat(5), fields 14 and 15)."""
+    """Return a process's user and system time in ticks (proc_pid_stat(5), fields 14 and 15)."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return int(fields[11]) + int(fields[12])
 

@@ -1,4 +1,4 @@
-"""Requests per second of nginx under wrk: alone and as a reverse proxy, with new connections and with kept ones."""
+"""Measures nginx's requests per second with wrk: directly and as a reverse proxy, with and without keep-alive."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 SERVICE, PROXY = "bench-nginx", "bench-proxy"
 PORT = 8080
 WORKERS, THREADS, CONNECTIONS = 2, 2, 16
-BODY = b"x" * 612  # as long as nginx's own welcome page
+BODY = b"x" * 612  # the size of nginx's welcome page
 
 Measure = Callable[[str], float]
 
@@ -47,7 +47,7 @@ http {{
 
 
 def parse(text: str) -> float:
-    """Requests per second from wrk's report. Raises Unavailable when it tells of errors."""
+    """Return the requests per second from wrk's report. Raises Unavailable if it reports errors."""
     found = re.search(r"^Requests/sec:\s*([0-9.]+)", text, re.MULTILINE)
     errors = re.search(r"^\s*(Socket errors:.*|Non-2xx.*)$", text, re.MULTILINE)
     if errors:
@@ -58,7 +58,7 @@ def parse(text: str) -> float:
 
 
 def parse_count(text: str) -> int:
-    """The number of requests from wrk's report."""
+    """Return the number of requests from wrk's report."""
     found = re.search(r"^\s*([1-9][0-9]*) requests in ", text, re.MULTILINE)
     if not found:
         raise Unavailable("wrk got no answer")
@@ -66,19 +66,19 @@ def parse_count(text: str) -> int:
 
 
 def run(lab: Lab) -> None:
-    """Measure all ways of asking, native, over a bridge and under AppSwitch."""
+    """Measure all cells natively, over a bridge and under AppSwitch."""
     need("nginx", "wrk")
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
-        lab.offer(variants, CASE, CELLS, NATIVE, lambda own: _native(lab, own), stack)
-        lab.offer(variants, CASE, CELLS, BRIDGE, lambda own: _bridge(lab, own), stack)
+        lab.offer(variants, CASE, CELLS, NATIVE, lambda cleanup: _native(lab, cleanup), stack)
+        lab.offer(variants, CASE, CELLS, BRIDGE, lambda cleanup: _bridge(lab, cleanup), stack)
         for name, without in lab.BOTH_WAYS.items():
             lab.offer(variants, CASE, CELLS, name, partial(_appswitch, lab, without), stack)
         lab.alternate(CASE, CELLS, variants, partial(lab.results.put, CASE), reference=lab.NO_CORE)
 
 
 def nginx(lab: Lab, name: str, listen: str, upstream: str = "") -> list[str]:
-    """A command that serves the file, or passes each request on by a new connection to `upstream`."""
+    """Configure nginx and return its command. It serves a file, or proxies to `upstream` without keep-alive."""
     folder = lab.folder / f"nginx-{name}"
     (folder / "root").mkdir(parents=True)
     (folder / "root" / "index.html").write_bytes(BODY)
@@ -94,7 +94,7 @@ def _wrk(lab: Lab, cell: str, server: str, proxy: str) -> list[str]:
 
 
 def wrk(lab: Lab, host: str, *, keep_alive: bool, connections: int = CONNECTIONS) -> list[str]:
-    """The command of one run of the client."""
+    """Return the command line of one wrk run."""
     header = [] if keep_alive else ["-H", "Connection: close"]
     # wrk takes whole seconds only.
     seconds = max(1, round(lab.settings.requests_s))
@@ -105,35 +105,35 @@ def _errors(lab: Lab, name: str) -> Path:
     return lab.folder / f"nginx-{name}.err"
 
 
-def _native(lab: Lab, own: ExitStack) -> Measure:
+def _native(lab: Lab, cleanup: ExitStack) -> Measure:
     hosts = []
     for name in ("native", "native-proxy"):
         port = free_port()
         argv = nginx(lab, name, f"127.0.0.1:{port}", *hosts[:1])
         server = lab.procs.spawn(argv, err=_errors(lab, name))
-        own.callback(lab.procs.stop, server)
+        cleanup.callback(lab.procs.stop, server)
         wait_listening(server.pid, port)
         hosts.append(f"127.0.0.1:{port}")
     return lambda cell: parse(lab.procs.run(_wrk(lab, cell, *hosts)))
 
 
-def _bridge(lab: Lab, own: ExitStack) -> Measure:
-    """Server, proxy and client each in its own namespace, as containers are."""
+def _bridge(lab: Lab, cleanup: ExitStack) -> Measure:
+    """Run the server, the proxy and the client in separate namespaces, like containers."""
     bridge = Bridge(lab.procs, 3)
     hosts = [f"{address}:{PORT}" for address in ADDRESSES[:2]]
-    for place, (name, upstream) in enumerate((("bridge", ""), ("bridge-proxy", hosts[0]))):
-        argv = nginx(lab, name, hosts[place], upstream)
-        server = lab.procs.spawn([*bridge.ends[place], *argv], err=_errors(lab, name))
-        own.callback(lab.procs.stop, server)
+    for index, (name, upstream) in enumerate((("bridge", ""), ("bridge-proxy", hosts[0]))):
+        argv = nginx(lab, name, hosts[index], upstream)
+        server = lab.procs.spawn([*bridge.ends[index], *argv], err=_errors(lab, name))
+        cleanup.callback(lab.procs.stop, server)
         wait_listening(server.pid, PORT)
     return lambda cell: parse(lab.procs.run([*bridge.client, *_wrk(lab, cell, *hosts)]))
 
 
-def _appswitch(lab: Lab, without: str, own: ExitStack) -> Measure:
-    switch = own.enter_context(lab.switch(without=without))
+def _appswitch(lab: Lab, without: str, cleanup: ExitStack) -> Measure:
+    switch = cleanup.enter_context(lab.switch(without=without))
     for name, upstream in ((SERVICE, ""), (PROXY, SERVICE)):
         argv = switch.run(*nginx(lab, name + without, "80", upstream), name=name)
         server = lab.procs.spawn(argv, err=_errors(lab, name), env=switch.env)
-        own.callback(lab.procs.stop, server)
+        cleanup.callback(lab.procs.stop, server)
         switch.wait_service(name, server)
     return lambda cell: parse(lab.procs.run(switch.run(*_wrk(lab, cell, SERVICE, PROXY)), env=switch.env))

@@ -1,4 +1,4 @@
-"""Set every approach up on hosts of its own, run the experiments, and write docs/approaches.md."""
+"""Sets up each approach on separate hosts, runs the experiments, and writes docs/approaches.md."""
 
 from __future__ import annotations
 

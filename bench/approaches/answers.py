@@ -1,4 +1,4 @@
-"""What the polling client printed, and what follows from it. Pure."""
+"""Parses the output of the polling client (client.py), and derives outages and caller addresses from it."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ class Answer(NamedTuple):
 
 
 def parse(output: str) -> list[Answer]:
-    """The complete lines; the client may still be writing the last."""
+    """Parse the complete lines only, because the client may still be writing the last one."""
     rows = (line.split() for line in output.split("\n")[:-1])
     return [Answer(float(time), instance, caller) for time, instance, caller in rows]
 
 
 def outage(answers: Sequence[Answer], old: str, new: str) -> float:
-    """Seconds from the last answer of one instance to the first of the next; infinite if that never answered."""
+    """Return the seconds from the old instance's last answer to the new one's first, or infinity if it has none."""
     last = max(answer.time for answer in answers if answer.instance == old)
     return min((answer.time for answer in answers if answer.instance == new), default=math.inf) - last
 
 
 def distinguishable(first: Sequence[Answer], second: Sequence[Answer]) -> bool:
-    """Whether the server saw each of two clients at one address, and not at the same."""
+    """Return whether the server saw each of two clients at a constant address, different from the other's."""
     one, other = ({answer.caller for answer in answers} for answers in (first, second))
     return len(one) == len(other) == 1 and one != other

@@ -1,4 +1,4 @@
-"""What an approach must provide: a place for an application, and a way for clients to reach a service there."""
+"""The interface of a networking approach: it prepares where an application runs, and directs clients to it."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ CLIENTS = Application("alice", 3), Application("bob", 4)
 
 @dataclass(frozen=True)
 class Place:
-    """Where an application runs. Its command begins with `prefix`."""
+    """Where an application runs. `prefix` is prepended to its command line."""
 
     application: Application
     host: Host
@@ -39,22 +39,22 @@ class Place:
 
 
 class Approach(ABC):
-    """The constructor sets the hosts up. All commands go through the testbed, which counts them."""
+    """A way to connect applications. The constructor sets up the hosts. The testbed runs and counts all commands."""
 
     tools: ClassVar[Sequence[str]] = ()
-    """The programs that it needs."""
+    """The programs that this approach needs."""
     port: ClassVar[int] = 80
-    """Where nginx listens."""
+    """The port on which nginx listens."""
 
     def __init__(self, bed: Testbed) -> None:
         self.bed = bed
 
     @abstractmethod
     def endpoint(self, service: Application) -> str:
-        """HOST:PORT that clients are configured with. It never changes."""
+        """Return the HOST:PORT that clients are configured with. It never changes."""
 
     def prepare(self, application: Application, host: Host) -> Place:
-        """Do what can be done before the application starts, and while its previous instance still serves."""
+        """Do the setup that is possible before the application starts, while its previous instance still serves."""
         return Place(application, host)
 
     def publish(self, place: Place, previous: Place | None) -> None:  # noqa: B027

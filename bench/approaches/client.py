@@ -1,7 +1,7 @@
-"""A client that polls: `client.py HOST:PORT SECONDS` starts a request at this interval, until it is stopped.
+"""A polling HTTP client: `client.py HOST:PORT SECONDS` starts a request at this interval until it is stopped.
 
-Each request resolves the host and opens a connection in a thread of its own, so one that hangs delays no other.
-An answer is printed after the time of the monotonic clock; a failure goes to standard error.
+Each request resolves the host and connects in its own thread, so one that hangs does not delay the others. Responses
+are printed with a monotonic timestamp; failures go to standard error.
 """
 
 import os

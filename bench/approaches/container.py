@@ -12,10 +12,10 @@ _numbers = count()
 
 
 class Container:
-    """`eth0` is its end of the pair, and `device` the host's."""
+    """A network namespace with a veth pair, whose inner end is `eth0` and whose host end is `device`."""
 
     def __init__(self, bed: Testbed, host: Host, address: str, *, bridge: str = "", mtu: int = 1500) -> None:
-        """With `bridge` it is in that bridge's /24; otherwise its host routes for it, as in Calico."""
+        """With `bridge`, join that bridge's /24. Otherwise the host routes for the container, as in Calico."""
         self._bed, self._host, self.address = bed, host, address
         self.device = f"veth{next(_numbers)}"
         self.namespace = inside = bed.add_namespace(host)
@@ -29,6 +29,6 @@ class Container:
             bed.ip(host, f"route replace {address} dev {self.device}")
 
     def remove(self) -> None:
-        # The device would go with the namespace, but only some time later.
+        # Deleting the namespace would also remove the device, but only after a delay.
         self._bed.ip(self._host, f"link delete {self.device}")
         self._bed.delete_namespace(self._host, self.namespace)

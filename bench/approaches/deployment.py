@@ -1,4 +1,4 @@
-"""nginx and its clients under one approach."""
+"""Runs nginx and its clients under one networking approach, and moves nginx between hosts."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ _numbers = count()
 
 @dataclass(frozen=True)
 class Instance:
-    """An nginx that is configured, and has its place. It answers /who with `label`."""
+    """A configured nginx instance and where it will run. It answers /who with `label`."""
 
     place: Place
     label: str
@@ -38,7 +38,7 @@ class Instance:
 
 
 class Deployment:
-    """The service runs on the first server, and two client applications have their places."""
+    """The service, initially running on the first server, and two prepared client applications."""
 
     def __init__(self, approach: Approach, root: Path) -> None:
         self.approach, self.bed, self._root = approach, approach.bed, root
@@ -58,7 +58,7 @@ class Deployment:
         return Instance(place, label, [*place.prefix, "nginx", "-e", "stderr", "-p", str(folder), "-c", str(config)])
 
     def start(self, instance: Instance, previous: Place | None = None) -> Program:
-        """Start it and publish it, without waiting for it to listen."""
+        """Start and publish an instance, without waiting for it to listen."""
         program = self.bed.start(instance.place.host, instance.argv)
         self.approach.publish(instance.place, previous)
         return program
@@ -73,7 +73,7 @@ class Deployment:
         self.approach.release(old)
 
     def run_client(self, argv: Sequence[str]) -> str:
-        """What a command prints that runs as the first client application."""
+        """Run a command as the first client application, and return its output."""
         program = self.bed.start(self.bed.client, [*self.clients[0].prefix, *argv])
         if program.wait(_START_SECONDS):
             raise Unavailable(f"{argv[0]} failed: {brief(program.errors())}")
@@ -89,7 +89,7 @@ class Deployment:
             program.stop()
 
     def ask(self, instance: Instance, client: int = 0) -> list[answers.Answer]:
-        """Several answers of an instance to a client. Raises Unavailable without them."""
+        """Poll an instance from a client and return its answers. Raises Unavailable if there are none."""
         with self.polling(instance.place.application, client) as poller:
             return self.require_answers(poller, instance)
 
@@ -101,7 +101,7 @@ class Deployment:
 
 
 def await_answers(poller: Program, instance: Instance, seconds: float) -> list[answers.Answer]:
-    """The answers of an instance, once there are several or the time is over."""
+    """Wait for several answers from an instance, or until the timeout. Return those received."""
     deadline = time.monotonic() + seconds
     while True:
         if poller.returncode is not None:

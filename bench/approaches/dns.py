@@ -1,6 +1,6 @@
-"""Dynamic DNS: plain processes, and a name that stands for the service's host.
+"""The dynamic DNS approach: plain processes, and a name that resolves to the service's host.
 
-One dnsmasq has the records, on the first server; another caches them on the clients' host.
+One dnsmasq on the first server holds the records; another caches them on the clients' host.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from ..report.approaches import TTL
 from .approach import Application, Approach, Place
 from .testbed import Testbed
 
-# Nothing of the machine's own configuration, and no other server.
+# Ignore the machine's configuration and upstream servers.
 _DNSMASQ = ["dnsmasq", "--keep-in-foreground", "--conf-file=/dev/null", "--pid-file=", "--log-facility=-"]
 _DNSMASQ += ["--no-resolv", "--no-hosts"]
 
@@ -43,7 +43,7 @@ class Dns(Approach):
         return Place(application, host, ["unshare", "--mount", "sh", "-c", script, str(resolver)])
 
     def publish(self, place: Place, previous: Place | None) -> None:
-        """dnsmasq watches the directory, and needs no signal."""
+        """Write the service's record. dnsmasq watches the directory, so it needs no signal."""
         name = place.application.name
         record, file = f"{place.host.address} {name}.test", str(self._records / name)
         self.bed.run(self._authority, "sh", "-c", 'echo "$0" >"$1"', record, file)

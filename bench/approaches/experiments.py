@@ -1,4 +1,4 @@
-"""The experiments. None of them knows which approach it measures."""
+"""The experiments that compare the networking approaches. The same code runs for every approach."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .deployment import LARGE, Deployment, await_answers
 
 
 def speed(lab: Lab, deployment: Deployment, cell: str) -> float:
-    """One run of wrk: Gbit/s of the large file, or new connections a second."""
+    """Run wrk once, and return either the Gbit/s of the large file or the new connections per second."""
     endpoint = deployment.approach.endpoint(WEB)
     if cell == report.RATE:
         return web.parse(deployment.run_client(web.wrk(lab, endpoint, keep_alive=False)))
@@ -24,7 +24,7 @@ def speed(lab: Lab, deployment: Deployment, cell: str) -> float:
 
 
 def sharing(deployment: Deployment) -> dict[str, list[float]]:
-    """Whether a second service can listen on the same port and host, and a client reaches each."""
+    """Test whether a second service can listen on the same host and port, with a client reaching both."""
     neighbour = deployment.prepare(NEIGHBOUR, deployment.instance.place.host)
     server = deployment.start(neighbour)
 
@@ -42,14 +42,14 @@ def sharing(deployment: Deployment) -> dict[str, list[float]]:
 
 
 def caller(deployment: Deployment) -> dict[str, list[float]]:
-    """Whether the server can tell two applications on one host apart by their addresses."""
+    """Test whether the server can distinguish two applications on one host by their addresses."""
     first, second = (deployment.ask(deployment.instance, client) for client in range(2))
     return {report.IDENTIFIED: [float(answers.distinguishable(first, second))]}
 
 
 def moves(deployment: Deployment, times: int) -> dict[str, list[float]]:
-    """Move the service back and forth under one polling client; the first move without a recovery is the last."""
-    found: dict[str, list[float]] = {cell: [] for cell in report.CASES[report.MOVE]}
+    """Move the service back and forth while a client polls it. Stop at the first move without a recovery."""
+    samples: dict[str, list[float]] = {cell: [] for cell in report.CASES[report.MOVE]}
     steps = deployment.bed.steps
     with deployment.polling(WEB) as poller:
         deployment.require_answers(poller, deployment.instance)
@@ -62,9 +62,9 @@ def moves(deployment: Deployment, times: int) -> dict[str, list[float]]:
             if deployment.server.returncode is not None:
                 raise Unavailable(f"nginx did not start on the other host: {brief(deployment.server.errors())}")
             seconds = answers.outage(answers.parse(poller.output()), old.label, deployment.instance.label)
-            found[report.OUTAGE].append(seconds * 1000)
-            found[report.COMMANDS].append(len(steps) - before)
-            found[report.HOSTS].append(len(set(steps[before:])))
+            samples[report.OUTAGE].append(seconds * 1000)
+            samples[report.COMMANDS].append(len(steps) - before)
+            samples[report.HOSTS].append(len(set(steps[before:])))
             if math.isinf(seconds):
                 break
-    return found
+    return samples

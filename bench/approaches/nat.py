@@ -1,4 +1,4 @@
-"""NAT with nftables: namespaces with addresses that only their host knows, and published ports, as in Docker.
+"""The NAT approach, with nftables: namespaces with host-local addresses and published ports, as in Docker.
 
 The clients' host translates a service's fixed address to the port that the service's host has published.
 """

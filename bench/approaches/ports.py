@@ -1,4 +1,4 @@
-"""Per-application ports: plain processes, known by their host's address and a port of their own."""
+"""The per-application ports approach: plain processes, identified by their host's address and a dedicated port."""
 
 from __future__ import annotations
 

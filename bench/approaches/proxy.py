@@ -1,4 +1,4 @@
-"""A proxy: plain processes, and HAProxy on the clients' host, with a loopback address for each service."""
+"""The proxy approach: plain processes, and HAProxy on the clients' host with a loopback address for each service."""
 
 from __future__ import annotations
 
@@ -27,8 +27,8 @@ class Proxy(Approach):
         super().__init__(bed)
         self._api, config = bed.client.work / "haproxy.sock", bed.client.work / "haproxy.cfg"
         sections = (
-            _SERVICE.format(name=one.name, endpoint=self.endpoint(one), address=bed.servers[0].address, port=self.port)
-            for one in SERVICES
+            _SERVICE.format(name=app.name, endpoint=self.endpoint(app), address=bed.servers[0].address, port=self.port)
+            for app in SERVICES
         )
         config.write_text(HAPROXY_DEFAULTS + _OPTIONS.format(api=self._api) + "".join(sections))
         wait_listening(bed.start(bed.client, ["haproxy", "-db", "-f", str(config)]).pid, 80)
@@ -37,6 +37,6 @@ class Proxy(Approach):
         return f"127.0.1.{service.number}:80"
 
     def publish(self, place: Place, previous: Place | None) -> None:
-        """The runtime API takes effect at once, without a reload or a health check's interval."""
+        """Update HAProxy through its runtime API, which takes effect without a reload or a health check's delay."""
         request = f"set server {place.application.name}/instance addr {place.host.address}"
         self.bed.run(self.bed.client, "sh", "-c", 'echo "$0" | socat - "UNIX-CONNECT:$1"', request, str(self._api))

@@ -1,4 +1,4 @@
-"""Per-application addresses: a namespace for each application, and a route to it on the other hosts."""
+"""The routed approach: each application has a namespace and an address, to which the other hosts have a route."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""AppSwitch: root's switch on each host, and a name for each application."""
+"""The AppSwitch approach: each host runs a switch as root, and each application has a name."""
 
 from __future__ import annotations
 

@@ -17,7 +17,7 @@ from ..switch import command
 
 
 class Testbed:
-    """Hosts on a bridge, with no route out: one for the clients and the others for the service."""
+    """Hosts on an isolated bridge: one for the clients and the others for the service."""
 
     def __init__(self, count: int = 3) -> None:
         self.hosts = Hosts(count, lambda person: Path(command()), family=4)
@@ -29,8 +29,8 @@ class Testbed:
             _disable_time_wait(host.namespace)
 
     def start_switches(self) -> None:
-        """Start root's switch on every host, as one cluster."""
-        # In a thread, which Ctrl-C waits for: a switch that is still starting cannot be taken down.
+        """Start a switch as root on every host, forming one cluster."""
+        # Use a thread, which Ctrl-C waits for, because a switch that is still starting cannot be stopped.
         with ThreadPoolExecutor(1) as pool:
             pool.submit(self.hosts.up).result()
 
@@ -39,8 +39,8 @@ class Testbed:
         self.steps.append(host)
         (inside or host.namespace).do(*argv)
 
-    def ip(self, host: Host, words: str, inside: Namespace | None = None) -> None:
-        self.run(host, "ip", *words.split(), inside=inside)
+    def ip(self, host: Host, args: str, inside: Namespace | None = None) -> None:
+        self.run(host, "ip", *args.split(), inside=inside)
 
     def start(self, host: Host, argv: Sequence[str]) -> Program:
         """Start a program; `close` stops it if nothing else has."""
@@ -76,7 +76,7 @@ class Testbed:
 
 @contextmanager
 def as_unavailable() -> Iterator[None]:
-    """The tests' hosts report a failure by an assertion."""
+    """Convert failures to Unavailable, including the assertions by which the tests' hosts report them."""
     try:
         yield
     except (AssertionError, OSError, subprocess.TimeoutExpired) as error:

@@ -1,4 +1,4 @@
-"""An overlay: a namespace for each application, on one Ethernet segment that VXLAN stretches over the hosts."""
+"""The overlay approach: a namespace for each application, on one Ethernet segment that VXLAN extends across hosts."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ class Vxlan(Approach):
             bed.ip(host, f"link add {_BRIDGE} up type bridge")
             tunnel = f"id 42 dstport 4789 local {host.address} dev eth0"
             bed.ip(host, f"link add vxlan0 up mtu {_MTU} master {_BRIDGE} type vxlan {tunnel}")
-            # Broadcasts go to every other host; the rest is learned.
+            # Flood broadcasts to every other host; unicast destinations are learned.
             for other in bed.hosts:
                 if other is not host:
                     bed.run(host, *f"bridge fdb append 00:00:00:00:00:00 dev vxlan0 dst {other.address}".split())
@@ -34,7 +34,7 @@ class Vxlan(Approach):
         return Place.inside(application, host, container)
 
     def publish(self, place: Place, previous: Place | None) -> None:
-        """A gratuitous ARP updates the clients' caches, and the bridges on the way."""
+        """Send a gratuitous ARP, which updates the clients' caches and the bridges on the path."""
         self.bed.run(place.host, *place.prefix, "arping", "-U", "-c1", "-Ieth0", _address(place.application))
 
 

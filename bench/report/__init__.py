@@ -1,1 +1,1 @@
-"""The pages below docs/, a file each, from one run's figures and nothing else. Pure."""
+"""Renders the benchmark pages in docs/ from a run's results: one module per page or section, with no I/O."""

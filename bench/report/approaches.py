@@ -1,4 +1,4 @@
-"""docs/approaches.md. Pure."""
+"""Renders docs/approaches.md, which compares AppSwitch with other ways to give an application an identity."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SHARED, IDENTIFIED = "shared port", "sees the caller"
 THROUGHPUT, RATE = "Gbit/s", "connections a second"
 OUTAGE, COMMANDS, HOSTS = "outage, ms", "commands for a move", "hosts"
 CASES = {SHARING: (SHARED,), CALLER: (IDENTIFIED,), SPEED: (THROUGHPUT, RATE), MOVE: (OUTAGE, COMMANDS, HOSTS)}
-"""The cells of each case, in the order of measuring. A move is last: it may leave the service unreachable."""
+"""The cells of each case, in the order of measurement. A move is last: it may leave the service unreachable."""
 
 LARGE_MIB = 1
 POLL_MS = 5
@@ -26,15 +26,15 @@ RECOVERY_SECONDS = 5
 TTL = 1
 
 
-def _verdict(one: Figure) -> str:
-    return NOT_MEASURED if not one.samples else "yes" if all(one.samples) else "no"
+def _verdict(result: Figure) -> str:
+    return NOT_MEASURED if not result.samples else "yes" if all(result.samples) else "no"
 
 
-def _outage(one: Figure) -> str:
-    """An infinite sample is a move after which the client did not recover; no median may hide it."""
-    if math.inf not in one.samples:
-        return spread(one, 0)
-    return "never recovers" if len(one.samples) == 1 else f"no recovery after move {len(one.samples)}"
+def _outage(result: Figure) -> str:
+    """Format the outage. An infinite sample means that the client never recovered, which a median must not hide."""
+    if math.inf not in result.samples:
+        return spread(result, 0)
+    return "never recovers" if len(result.samples) == 1 else f"no recovery after move {len(result.samples)}"
 
 
 def _commands(results: Results, row: str) -> str:

@@ -1,4 +1,4 @@
-"""docs/cluster-benchmarks.md: what AppSwitch costs between hosts, and how soon they know of each other."""
+"""Renders docs/cluster-benchmarks.md: AppSwitch's overhead between hosts, and how fast changes propagate."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ ROWS = {
     ("throughput", "8 KiB"): "Gbit/s by writes of 8 KiB",
     ("throughput", "128 KiB"): "Gbit/s by writes of 128 KiB",
 }
-"""By case and cell."""
+"""The label of each table row, by case and cell."""
 
 
 def markdown(run: Run) -> str:
-    """The whole page."""
+    """Return the whole page."""
     head = f"""
 # Benchmarks of a cluster
 
@@ -36,10 +36,10 @@ the bridge has no delay. What a real network takes comes on top, with AppSwitch 
 {made(run, "make bench-cluster", "cluster-benchmarks")}
 """
     sections = {
-        "connect": _between,
+        "connect": _connections,
         "busy": _busy,
         delay.CASE: delay.section,
-        "propagation": _news,
+        "propagation": _propagation,
         "failure": _failure,
         "idle": _idle,
     }
@@ -65,19 +65,19 @@ kept ones, and redis-benchmark with 4.
 """
 
 
-def _between(results: Results) -> str:
+def _connections(results: Results) -> str:
     def share(case: str, cell: str) -> float | None:
         return ratio(results.median(case, cell, OWN), results.median(case, cell, NATIVE))
 
     rows = []
-    for place in PLACEMENTS:
-        for (case, what), words in ROWS.items():
-            rows.append([f"{words}; {place}", *_compared(results, case, f"{what}, {place}")])
+    for placement in PLACEMENTS:
+        for (case, what), label in ROWS.items():
+            rows.append([f"{label}; {placement}", *_compared(results, case, f"{what}, {placement}")])
     found = {
-        case: [(case, f"{what}, {place}") for one, what in ROWS if one == case for place in PLACEMENTS]
+        case: [(case, f"{what}, {placement}") for one, what in ROWS if one == case for placement in PLACEMENTS]
         for case in ("connect", "throughput")
     }
-    more = [
+    overheads = [
         own - native
         for own, native in ((results.median(*cell, OWN), results.median(*cell, NATIVE)) for cell in found["connect"])
         if own is not None and native is not None
@@ -87,7 +87,7 @@ def _between(results: Results) -> str:
 
 {table(["", *_COMPARED], rows)}
 
-A new connection takes {span(more, 0)} µs more than natively, whatever the network's delay: there is no round trip more.
+A new connection takes {span(overheads, 0)} µs more than natively, whatever the network's delay: there is no round trip more.
 Then the program has a TCP socket of its own with nothing of AppSwitch in the path, and data flows at
 {span((share(*cell) for cell in found["throughput"]), 2)} times the native rate. *One core*: all processes share one
 processor, those of both switches too. *Unpinned*: the scheduler places them. *Without the core*: between two hosts
@@ -95,7 +95,7 @@ whose switches do not use the [compiled core](core.md) (in brackets: ÷ native).
 """
 
 
-def _news(results: Results) -> str:
+def _propagation(results: Results) -> str:
     rows = []
     for cell in ("new listener", "closed listener", "killed program"):
         samples = results.get("propagation", cell, OWN).samples

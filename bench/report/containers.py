@@ -1,4 +1,4 @@
-"""docs/container-benchmarks.md and its plot. Pure."""
+"""Renders docs/container-benchmarks.md and its plot: Docker's bridge compared with the AppSwitch runtime."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ Two containers on Docker's bridge, and two with `--runtime appswitch`. Processor
 ## Throughput
 iperf 2 by the size of its writes, as in Figure 3 of [the paper](../README.md#credit), which finds
 "several times" the bridge's rate. Here
-it is {span(_times(results, THROUGHPUT, size) for size in SIZES)} times.
+it is {span(_ratio_to_bridge(results, THROUGHPUT, size) for size in SIZES)} times.
 
 ![Rate and processor time by the size of a write]({NAME}.svg)
 
@@ -45,13 +45,17 @@ it is {span(_times(results, THROUGHPUT, size) for size in SIZES)} times.
     return {f"{NAME}.md": reflow(text), f"{NAME}.svg": _plot(results)}
 
 
-def _times(results: Results, case: str, cell: str) -> float | None:
+def _ratio_to_bridge(results: Results, case: str, cell: str) -> float | None:
     return ratio(results.median(case, cell, APPSWITCH), results.median(case, cell, BRIDGE))
 
 
 def _tables(results: Results, case: str, cells: Iterable[str], unit: str, cpu_unit: str) -> str:
     def row(of: str, cell: str) -> list[str]:
-        return [cell, *(spread(results.get(of, cell, name)) for name in _COLOURS), figure(_times(results, of, cell), 2)]
+        return [
+            cell,
+            *(spread(results.get(of, cell, name)) for name in _COLOURS),
+            figure(_ratio_to_bridge(results, of, cell), 2),
+        ]
 
     return "\n\n".join(
         table([head, *_COLOURS, "AppSwitch ÷ bridge"], [row(of, cell) for cell in cells])

@@ -1,4 +1,4 @@
-"""The section of docs/cluster-benchmarks.md on new connections over a link with delay."""
+"""Renders the section of docs/cluster-benchmarks.md on new connections over a link with delay."""
 
 from __future__ import annotations
 
@@ -8,11 +8,11 @@ from .tables import IDLE_CORES, figure, idle_cores, spread, table
 
 VARIANTS = (NATIVE, APPSWITCH)
 SATURATED = 0.7
-"""The load from which packets queue for the link's process."""
+"""The CPU load of the link emulator at which packets start to queue."""
 
 
 def section(results: Results) -> str:
-    """One table, and whether the link itself limited a rate."""
+    """Return the table, and a note on whether the emulated link itself limited a rate."""
     rows = [
         [
             cell,

@@ -1,4 +1,4 @@
-"""docs/gateway-benchmarks.md. Pure."""
+"""Renders docs/gateway-benchmarks.md, which compares an AppSwitch gateway with HAProxy."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""docs/benchmarks.md: what AppSwitch costs on one host."""
+"""Renders docs/benchmarks.md: AppSwitch's overhead on one host."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ VARIANTS = (NATIVE, BRIDGE, OWN)
 
 
 def markdown(run: Run) -> str:
-    """The whole page."""
+    """Return the whole page."""
     sections: dict[str, Callable[[Run], str]] = {
         throughput.CASE: _throughput,
         transactions.CASE: _connections,
@@ -51,7 +51,7 @@ takes cores that native programs would use and AppSwitch may leave idle.
 
 
 def _compared(results: Results, case: str, cells: Sequence[str], digits: int | None = None) -> list[list[str]]:
-    """A row a cell: the variants, and what AppSwitch is to the others."""
+    """Return a table row for each cell: every variant's result, and AppSwitch's ratio to the other two."""
     return [
         [
             cell,
@@ -73,7 +73,7 @@ def _without_core(results: Results, case: str, cell: str) -> str:
 def _throughput(run: Run) -> str:
     results = run.results
     case = throughput.CASE
-    cells = [throughput.cell_name(size, place) for place in throughput.PLACEMENTS for size in throughput.SIZES]
+    cells = [throughput.cell_name(size, placement) for placement in throughput.PLACEMENTS for size in throughput.SIZES]
     native, bridge = ([_share(results, case, cell, other) for cell in cells] for other in (NATIVE, BRIDGE))
     traps = results.median(throughput.TRAPS, next(iter(throughput.SIZES)), throughput.TRAPS)
     return f"""
@@ -108,7 +108,7 @@ def _connections(run: Run) -> str:
     ]
     lone = ratio(results.median(case, unpinned[0], NATIVE), results.median(case, unpinned[0], OWN))
     both = [(results.median(case, cell, OWN), results.median(case, cell, NATIVE)) for cell in cells]
-    more = [own - native for own, native in both if own is not None and native is not None]
+    overhead = [own - native for own, native in both if own is not None and native is not None]
     return f"""
 ## What does a new connection cost?
 
@@ -116,7 +116,7 @@ def _connections(run: Run) -> str:
 
 A lone blocking client reaches {figure(lone, 2)} of the native rate ({unpinned[0]}; from the medians).
 
-Each new connection takes {span(more, 0)} µs more than natively, and nothing after that. Programs that keep their
+Each new connection takes {span(overhead, 0)} µs more than natively, and nothing after that. Programs that keep their
 connections do not notice; those that make thousands a second do. A *polling* server waits in epoll_wait(), a
 *blocking* one in accept() and read(). *Over TCP*: with `--transport tcp`, and for programs that SIGPIPE would kill.
 """
@@ -170,12 +170,12 @@ def _start(run: Run) -> str:
     results = run.results
     native, own = (results.get(startup.CASE, startup.CELL, name) for name in (startup.NATIVE, startup.APPSWITCH))
     python = results.get(startup.CASE, startup.CELL, startup.PYTHON)
-    more = own.median - native.median if own.median is not None and native.median is not None else None
+    overhead = own.median - native.median if own.median is not None and native.median is not None else None
     return f"""
 ## What do a program's start and an idle switch cost?
 
 `appswitch run -- true` takes {spread(own, 1)} ms, `true` alone {spread(native, 1)} ms: a program starts
-{figure(more, 0)} ms later ({len(own.samples)} starts of each). Without the
+{figure(overhead, 0)} ms later ({len(own.samples)} starts of each). Without the
 [compiled launcher](core.md#the-launcher) it takes {spread(python, 0)} ms.
 """
 
@@ -201,8 +201,8 @@ A switch wakes only for its programs' calls, and all programs share one: start a
 def _large(run: Run) -> str:
     results = run.results
 
-    def row(cell: str, words: str) -> list[str]:
-        return [words, *(spread(results.get(large.CASE, cell, variant)) for variant in large.COUNTS)]
+    def row(cell: str, label: str) -> list[str]:
+        return [label, *(spread(results.get(large.CASE, cell, variant)) for variant in large.COUNTS)]
 
     def listen(cell: str, when: str) -> str:
         taken = results.median(large.CASE, cell, when)

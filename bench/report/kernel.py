@@ -1,4 +1,4 @@
-"""The section on speed in docs/kernel-generator.md. Pure."""
+"""Renders the section on speed in docs/kernel-generator.md."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ _RATIOS = {
 
 
 def _row(results: Results, case: str, cell: str) -> list[str]:
-    """Runs are divided by those of the same round, so that drift cancels out."""
+    """Return a table row. Ratios are taken within each round, so that drift cancels out."""
 
     def ratios(above: str, below: str) -> Figure:
         rounds = zip(results.get(case, cell, above).samples, results.get(case, cell, below).samples, strict=False)
@@ -34,7 +34,7 @@ def _row(results: Results, case: str, cell: str) -> list[str]:
 
 
 def with_section(page: str, run: Run) -> str:
-    """The page with this run's section in place of the previous one."""
+    """Return the page with its speed section replaced by this run's."""
     rows = [_row(run.results, case, cell) for case, cells in CASES.items() for cell in cells]
     section = f"""
 `make bench-kernel` runs wrk and redis-benchmark with a new connection for each request, on hosts that are network

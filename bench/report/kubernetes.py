@@ -1,4 +1,4 @@
-"""docs/kubernetes-benchmarks.md. Pure."""
+"""Renders docs/kubernetes-benchmarks.md, which compares AppSwitch with kube-proxy."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ KEPT, NEW, REMOTE = CELLS = (
     "one node, a connection for each",
     "two nodes, kept connections",
 )
-#: For KEPT.
+#: The target ratio of AppSwitch to kube-proxy in the cell KEPT.
 TARGET = 1.3
 
 

@@ -1,4 +1,4 @@
-"""The section of docs/benchmarks.md that compares AppSwitch with what a user would pick instead."""
+"""Renders the section of docs/benchmarks.md that compares AppSwitch with HAProxy, pasta and slirp4netns."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from .tables import figure, table
 
 
 def section(run: Run) -> str:
-    """One table, and who is ahead in each of its rows."""
+    """Return the table, and a ranking for each of its rows."""
     results = run.results
     variants = (NATIVE, APPSWITCH, *PEERS)
     rows = [[cell, *(_entry(results, cell, variant) for variant in variants)] for cell in CELLS]
@@ -40,16 +40,16 @@ def _entry(results: Results, cell: str, variant: str) -> str:
 
 
 def _ranking(results: Results, cell: str) -> str:
-    """AppSwitch against the fastest peer that was measured."""
+    """Return a sentence that compares AppSwitch with the fastest alternative measured."""
     rates = {peer: rate for peer in PEERS if (rate := results.median(CASE, cell, peer))}
     own = results.median(CASE, cell, APPSWITCH)
     if own is None or not rates:
         return f"*{cell}*: no comparison was possible."
     best = max(rates, key=rates.__getitem__)
     ours, theirs = (results.get(CASE, cell, variant).samples for variant in (APPSWITCH, best))
-    place = "ahead of" if own > rates[best] else "behind" if own < rates[best] else "level with"
+    standing = "ahead of" if own > rates[best] else "behind" if own < rates[best] else "level with"
     overlap = ", but their runs overlap" if min(ours) <= max(theirs) and min(theirs) <= max(ours) else ""
     return (
-        f"*{cell}*: AppSwitch is {place} the fastest alternative measured, {best}, "
+        f"*{cell}*: AppSwitch is {standing} the fastest alternative measured, {best}, "
         f"at {figure(own / rates[best], 2)} times its rate{overlap}."
     )

@@ -1,4 +1,4 @@
-"""docs/scale.md: what thousands of hosts would do, beside what Serf's own formulas say of Serf."""
+"""Renders docs/scale.md: simulated clusters of up to thousands of hosts, compared with Serf's published formulas."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from .tables import figure, machine, reflow, table
 
 Figures = dict[str, Any]
 SHARES = (0.5, 0.9, 0.99, 0.9999)
-"""Of the hosts, whose time is told."""
+"""Propagation times are reported for these fractions of the hosts."""
 _ROUND, _FANOUT = 0.2, 3
 _PERIOD, _SUSPICION_MULT = 1.0, 4
 
 
 @dataclass
 class Run:
-    """One run: (scene, arguments, figures) of each cell, and when and on what."""
+    """A simulation run: its date, its machine, and the (scene, arguments, figures) of each cell."""
 
     date: str
     machine: dict[str, str]
@@ -27,7 +27,7 @@ class Run:
     seconds: float = 0.0
 
     def all(self, scene: str, **wanted: object) -> list[tuple[Figures, Figures]]:
-        """(arguments, figures) of a scene's cells, the smallest clusters first."""
+        """Return (arguments, figures) of a scene's cells that match `wanted`, smallest cluster first."""
         found = [
             (arguments, figures)
             for name, arguments, figures in self.cells
@@ -37,7 +37,7 @@ class Run:
 
 
 def serf(size: int, loss: float, part: float) -> float:
-    """Serf's convergence simulator: seconds until so large a part knows."""
+    """Return the seconds until the fraction `part` of the hosts has an update, by Serf's convergence simulator."""
     c = _FANOUT / size * (1 - loss) * 0.5
     rounds = 1
     while 1 / (1 + (size + 1) * math.exp(-c * size * rounds)) < part:
@@ -46,12 +46,12 @@ def serf(size: int, loss: float, part: float) -> float:
 
 
 def suspicion(size: int) -> float:
-    """How long Serf suspects a host at least before it gives it up, in seconds."""
+    """Return Serf's minimum suspicion timeout in seconds, after which it declares a host failed."""
     return _SUSPICION_MULT * max(1.0, math.log10(size)) * _PERIOD
 
 
 def columns(times: Sequence[Sequence[float | None]]) -> list[list[float]]:
-    """The times of each share, `inf` for those that never knew."""
+    """Return a list of times for each entry of SHARES, with `inf` where that fraction was never reached."""
     return [[math.inf if time is None else time for time in column] for column in zip(*times, strict=True)]
 
 
@@ -60,14 +60,14 @@ def percent(loss: float) -> str:
 
 
 def markdown(run: Run) -> str:
-    """The whole page."""
+    """Return the whole page."""
     sizes = sorted({arguments["size"] for arguments, _ in run.all("rows")})
     losses = sorted({arguments["loss"] for arguments, _ in run.all("rows")})
     lost = f"{percent(losses[-1])} of datagrams lost"
     head = [f"{size:,} hosts" for size in sizes]
 
-    def row(words: str, scene: str, value: Callable[[Figures], float], digits: int, **of: object) -> list[str]:
-        return [words, *(figure(value(figures), digits) for _, figures in run.all(scene, **of))]
+    def row(label: str, scene: str, value: Callable[[Figures], float], digits: int, **of: object) -> list[str]:
+        return [label, *(figure(value(figures), digits) for _, figures in run.all(scene, **of))]
 
     def known(share: int) -> Callable[[Figures], float]:
         return lambda figures: statistics.fmean(columns(figures["times"])[share])
@@ -76,7 +76,7 @@ def markdown(run: Run) -> str:
         return float(figures["datagram_octets"] + figures["stream_octets"])
 
     slowest = f"99.99 %, {percent(losses[0])} lost, slowest change"
-    news = [
+    propagation = [
         row("half of them", "rows", known(0), 2, loss=losses[0]),
         *(row(f"99.99 %, {percent(loss)} of datagrams lost", "rows", known(-1), 2, loss=loss) for loss in losses),
         row(slowest, "rows", lambda f: max(columns(f["times"])[-1]), 2, loss=losses[0]),
@@ -117,7 +117,7 @@ randomness comes from seeds: another run gives the same figures, but for process
 
 ## How soon do hosts know of a new service?
 
-{table(["seconds until they know, mean", *head], news)}
+{table(["seconds until they know, mean", *head], propagation)}
 
 A service can be used everywhere within a second of `listen()`, in a large cluster as in a small one.
 

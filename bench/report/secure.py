@@ -1,4 +1,4 @@
-"""The section of docs/cluster-benchmarks.md on a secure cluster. Pure."""
+"""Renders the section of docs/cluster-benchmarks.md on the cost of encryption."""
 
 from __future__ import annotations
 
@@ -15,16 +15,18 @@ THROUGHPUT, NEW = CELLS = "Gbit/s", "new connections/s"
 WIREGUARD, MTU, KERNEL = "WireGuard", "Tunnel's MTU", "the kernel's WireGuard"
 CIPHER, WRITE_KIB = "TLS_AES_256_GCM_SHA384", 128
 GOAL = 0.9
-"""Of the throughput of plain processes over the same tunnel."""
+"""The target throughput, as a fraction of that of plain processes over the same tunnel."""
 
 
 def transfer_seconds(settings: Settings) -> int:
-    """Longer than elsewhere, because TCP takes a while to settle over a tunnel that drops packets."""
+    """Return a longer duration than other benchmarks use, because TCP settles slowly over a tunnel that drops
+    packets.
+    """
     return max(1, round(5 * settings.transfer_s))
 
 
 def _shares(results: Results, cell: str, variant: str) -> Figure:
-    """Runs are divided by those of the same round, so that drift cancels out."""
+    """Return a variant's ratios to the plain tunnel. They are taken within each round, so that drift cancels out."""
     rounds = zip(results.get(CASE, cell, variant).samples, results.get(CASE, cell, TUNNEL).samples, strict=False)
     return Figure(tuple(one / other for one, other in rounds))
 
@@ -41,7 +43,7 @@ def _row(results: Results, variant: str) -> list[str]:
 
 
 def with_section(page: str, run: Run) -> str:
-    """The page with this run's section in place of the previous one."""
+    """Return the page with this section replaced by this run's."""
     about, share = run.machine, _shares(run.results, THROUGHPUT, APPSWITCH).median
     head = ["", *(words for cell in CELLS for words in (cell, f"÷ {TUNNEL}", IDLE_CORES))]
     notes = [f"The tunnel was served by **{about[WIREGUARD]}**, with an MTU of {about[MTU]}."]

@@ -1,4 +1,4 @@
-"""The section of docs/scale.md on what signatures cost. Pure."""
+"""Renders the section of docs/scale.md on the cost of signatures."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ JOIN_SENT, JOIN_CHECKS = "a join: kB of members and rows for the new host", "…
 NEW_CHECKS, JOIN_TIME = "… signatures that the new host checks", "the new host takes in all rows"
 LEDGER_SIZE = "ledger: kB"
 LOAD, ADD = "ledger: load it", "ledger: add a host, recompute members and digest"
-#: Changes a second, as in the section before.
+#: Changes per second, as in the page's previous section.
 _RATE = 10
 
 
@@ -28,7 +28,7 @@ def taking(rows: int) -> str:
 
 
 def with_section(page: str, run: Run) -> str:
-    """The page with this run's section in place of the previous one."""
+    """Return the page with this section replaced by this run's."""
 
     def row(cell: str, digits: int | None = None) -> list[str]:
         found = (run.results.get(CASE, cell, variant) for variant in VARIANTS)

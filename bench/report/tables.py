@@ -1,4 +1,4 @@
-"""Numbers, tables and prose of a page, as Markdown. Pure."""
+"""Formats numbers, tables and prose as Markdown for the benchmark pages."""
 
 from __future__ import annotations
 
@@ -14,11 +14,11 @@ from ..stats import NOT_MEASURED, Figure, Results, ratio
 WIDTH = 118
 IDLE_CORES = "idle cores"
 BACKGROUND_CORES = 0.1
-"""The load up to which a machine counts as idle."""
+"""A machine counts as idle if at most this many cores are busy."""
 
 
 def figure(value: float | None, digits: int | None = None) -> str:
-    """A number for a table, with so many digits after the point (None: three that count), or `not measured`."""
+    """Format a number with `digits` decimals (default: three significant digits), or return `not measured`."""
     if value is None:
         return NOT_MEASURED
     if digits is None:
@@ -27,33 +27,33 @@ def figure(value: float | None, digits: int | None = None) -> str:
 
 
 def spread(one: Figure, digits: int | None = None) -> str:
-    """The median, and in brackets the lowest and the highest run."""
+    """Format the median, followed by the lowest and highest sample in brackets."""
     if len(one.samples) < 2:
         return figure(one.median, digits)
     return f"{figure(one.median, digits)} ({figure(min(one.samples), digits)} to {figure(max(one.samples), digits)})"
 
 
 def beside(value: float | None, native: float | None, digits: int | None = None) -> str:
-    """A number, and in brackets what it is to the native one."""
+    """Format a number, followed by its ratio to the native one in brackets."""
     return NOT_MEASURED if value is None else f"{figure(value, digits)} ({figure(ratio(value, native))})"
 
 
 def idle_cores(results: Results, case: str, cell: str, variants: Sequence[str]) -> str:
-    """`0.1 / 0.9`: the idle cores while each variant was measured."""
+    """Format the number of idle cores during each variant's measurement, such as `0.1 / 0.9`."""
     return " / ".join(figure(results.median(idle_case(case), cell, variant), 1) for variant in variants)
 
 
 def span(values: Iterable[float | None], digits: int = 1) -> str:
-    """`0.4 to 1.4`, of all that were measured."""
+    """Format the range of the measured values, such as `0.4 to 1.4`."""
     found = [value for value in values if value is not None]
     if not found:
         return NOT_MEASURED
-    least, most = figure(min(found), digits), figure(max(found), digits)
-    return least if least == most else f"{least} to {most}"
+    lowest, highest = figure(min(found), digits), figure(max(found), digits)
+    return lowest if lowest == highest else f"{lowest} to {highest}"
 
 
 def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
-    """A Markdown table, aligned in its source too; all columns but the first are put to the right."""
+    """Return a Markdown table with padded source. All columns but the first are right-aligned."""
     cells = [list(head), *([cell.replace("|", "\\|") for cell in row] for row in rows)]
     widths = [max(3, *(len(row[i]) for row in cells)) for i in range(len(head))]
 
@@ -66,15 +66,15 @@ def table(head: Sequence[str], rows: Iterable[Sequence[str]]) -> str:
 
 
 def machine(about: Mapping[str, str]) -> str:
-    """What was measured, and on what."""
+    """Describe the AppSwitch version and the machine that were measured."""
     version = ", commit ".join(about[key] for key in ("AppSwitch", "Commit") if key in about)
-    places = [about[key] for key in ("Kernel", "Processor", "Hypervisor", "Memory", "Distribution") if key in about]
+    details = [about[key] for key in ("Kernel", "Processor", "Hypervisor", "Memory", "Distribution") if key in about]
     python = [f"Python {about['Python']}"] if "Python" in about else []
-    return ", ".join([f"AppSwitch {version}", *python, *places])
+    return ", ".join([f"AppSwitch {version}", *python, *details])
 
 
 def made(run: Run, command: str, name: str) -> str:
-    """When, on what and with what the figures were measured, and how to have them again."""
+    """Return a paragraph on when, where and how the figures were measured, and how to reproduce them."""
     minutes = f" in {max(1, round(run.seconds / 60))} minutes" if run.seconds else ""
     ranges = any(len(one.samples) > 1 for one in run.results.figures.values())
     brackets = ", with the lowest and the highest run in brackets" if ranges else ""
@@ -95,7 +95,7 @@ def load_before(about: Mapping[str, str]) -> str:
 
 
 def gaps(results: Results) -> str:
-    """What could not be measured, and why."""
+    """Return a section that lists what could not be measured and why, or "" if nothing is missing."""
     found: dict[str, list[str]] = {}
     for case, cell, variant, reason in results.gaps():
         found.setdefault(f"{case}, {variant}: {reason}", []).append(cell)
@@ -104,7 +104,7 @@ def gaps(results: Results) -> str:
 
 
 def reflow(text: str) -> str:
-    """Fill paragraphs of prose to the page's width; tables, headings, lists and pictures stay as they are."""
+    """Wrap paragraphs to the page's width, leaving tables, headings, lists and images unchanged."""
     parts = [part.strip() for part in text.split("\n\n")]
     return "\n\n".join(
         part
@@ -116,14 +116,14 @@ def reflow(text: str) -> str:
 
 
 def section_of(page: str, heading: str) -> str:
-    """The text between a heading of the second level and the next; "" if the page lacks it."""
+    """Return the text between a second-level heading and the next, or "" if the page lacks the heading."""
     return page.partition(f"\n{heading}\n")[2].partition("\n## ")[0].strip()
 
 
 def replace_section(page: str, heading: str, text: str, before: str = "") -> str:
-    """The page with this text under the heading, in front of the heading `before` or at the end. No text: no change."""
+    """Replace a section, placing it before the heading `before` or at the end. Empty `text` changes nothing."""
     if not text:
         return page
     parts = [part.strip() for part in re.split(r"\n(?=## )", page) if not part.startswith(f"{heading}\n")]
-    place = next((place for place, part in enumerate(parts) if part.partition("\n")[0] == before), len(parts))
-    return "\n\n".join([*parts[:place], heading, text, *parts[place:]]) + "\n"
+    index = next((index for index, part in enumerate(parts) if part.partition("\n")[0] == before), len(parts))
+    return "\n\n".join([*parts[:index], heading, text, *parts[index:]]) + "\n"

@@ -1,4 +1,4 @@
-"""docs/udp-benchmarks.md: what AppSwitch costs a datagram."""
+"""Renders docs/udp-benchmarks.md: AppSwitch's overhead per datagram."""
 
 from __future__ import annotations
 
@@ -12,29 +12,29 @@ COLUMNS = (NATIVE, BRIDGE, APPSWITCH, RELAYED)
 EXCHANGE, ONE_WAY, SENT, CPU_TIME = "exchange", "one way", "sent", "relay"
 PINNED, UNPINNED = "one core", "unpinned"
 RELAY = "relay"
-#: sockperf's latency, and its throughput and iperf's: what came, and what was sent.
+#: The case names for sockperf's latency, its received and sent rates, and iperf's received rate.
 PERF, PERF_CAME, PERF_SENT, IPERF = "sockperf", "sockperf came", "sockperf sent", " iperf"
 PERF_SIZES, IPERF_SIZE = (100, 1400), 1400
 SIZES = (100, 1400, 8000)
 
 
 def cell(size: int, placement: str) -> str:
-    """The name of a row."""
+    """Return the name of a table row."""
     return f"{size} bytes, {placement}"
 
 
 def markdown(run: Run) -> str:
-    """The whole page."""
+    """Return the whole page."""
     results = run.results
     cells = [cell(size, placement) for placement in (PINNED, UNPINNED) for size in SIZES]
     perf = [cell(size, PINNED) for size in PERF_SIZES]
     exchanges = [_row(results, EXCHANGE, one, one) for one in cells]
-    # sockperf tells half of an exchange.
+    # sockperf reports half of the round-trip time.
     exchanges += [_row(results, PERF, one, f"{one}, by sockperf", 2) for one in perf]
-    ways = [_row(results, ONE_WAY, one, one, 0.001) for one in cells]
-    ways += [_row(results, PERF_CAME, one, f"{one}, by sockperf", 0.001) for one in perf]
+    one_way_rows = [_row(results, ONE_WAY, one, one, 0.001) for one in cells]
+    one_way_rows += [_row(results, PERF_CAME, one, f"{one}, by sockperf", 0.001) for one in perf]
     one = cell(IPERF_SIZE, PINNED)
-    ways.append(_row(results, IPERF, one, f"{one}, by iperf 2", 0.001))
+    one_way_rows.append(_row(results, IPERF, one, f"{one}, by iperf 2", 0.001))
     times = [results.median(CPU_TIME, placement, RELAYED) for placement in (PINNED, UNPINNED)]
     head = ["", *COLUMNS, "AppSwitch ÷ native"]
     text = f"""
@@ -58,7 +58,7 @@ an ordinary user's {_shares(results, EXCHANGE, cells, RELAYED)} times: have root
 
 ## How many datagrams arrive?
 
-{table(["thousands a second, one way", *head[1:]], ways)}
+{table(["thousands a second, one way", *head[1:]], one_way_rows)}
 
 The client sends as fast as it can, and what the server cannot take in time is lost, natively too. The relay spends
 {span(times)} µs of processor time on each datagram: under an ordinary user's switch, a fast sender keeps one more core
@@ -69,11 +69,11 @@ busy.
     return reflow(text) + "\n"
 
 
-def _row(results: Results, case: str, one: str, words: str, times: float = 1) -> list[str]:
+def _row(results: Results, case: str, one: str, label: str, times: float = 1) -> list[str]:
     found = [results.get(case, one, variant) for variant in COLUMNS]
     scaled = [Figure(tuple(times * sample for sample in each.samples), each.reason) for each in found]
     share = ratio(results.median(case, one, APPSWITCH), results.median(case, one, NATIVE))
-    return [words, *map(spread, scaled), figure(share)]
+    return [label, *map(spread, scaled), figure(share)]
 
 
 def _shares(results: Results, case: str, cells: list[str], variant: str) -> str:
