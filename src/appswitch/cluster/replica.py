@@ -52,9 +52,7 @@ class Signatures(Protocol):
 
 
 def first_epoch(before: int, random_bits: int) -> int:
-    """Return an epoch larger than `before`. `random_bits` distinguishes two starts that have both lost their
-    history.
-    """
+    """Return an epoch larger than `before`. `random_bits` distinguishes two starts that both lost their history."""
     return ((before >> _RANDOM_BITS) + 1) << _RANDOM_BITS | random_bits & _RANDOM_MASK
 
 
@@ -137,9 +135,7 @@ class Replica:
         return pack_version(*self.version(host))
 
     def behind(self) -> list[str]:
-        """Return the live hosts whose rows must be fetched, because of a gap here or a possibly forgotten epoch
-        there.
-        """
+        """Return the live hosts whose rows must be fetched, because of a gap here or a forgotten epoch there."""
         return list(self._behind)
 
     # This host's changes
@@ -251,9 +247,7 @@ class Replica:
         return effects
 
     def part(self, wanted: Mapping[str, bytes]) -> bytes:
-        """Answer a fetch, for `merge`: each host's rows if they are newer than `wanted` and fit, else only its
-        version.
-        """
+        """Answer a fetch, for `merge`: each host's rows if they are newer and fit, else only its version."""
         entries: list[list[Any]] = []
         space = MAX_FETCH_SIZE
         for host, packed_version in wanted.items():

@@ -144,9 +144,7 @@ class Ring:
     # Serialization
 
     def document(self) -> dict[str, Any]:
-        """Return the stored and replicated form: {"keys": [[name, stamp, hex secret | null], ...], "primary": [name,
-        stamp]}.
-        """
+        """Serialize as {"keys": [[name, stamp, hex secret | null], ...], "primary": [name, stamp]}."""
         keys = [[name, key.stamp, key.secret and key.secret.hex()] for name, key in sorted(self.known.items())]
         return {"keys": keys, "primary": [self.primary, self.stamp]}
 

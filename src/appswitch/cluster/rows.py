@@ -55,8 +55,7 @@ def service_key_of(service: bytes, instance: bytes) -> bytes:
 
 
 def service_value(row: Service) -> bytes:
-    # Version 0.1.0 rejects any state but "up". States that occur without a setting go in an extra field, which it
-    # ignores.
+    # Version 0.1.0 rejects any state but "up". States that need no setting go in an extra field, which it ignores.
     extra_state = [row.state] if row.state in (SLOW, STALLED) else []
     return _pack(
         [

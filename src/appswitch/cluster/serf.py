@@ -1,6 +1,4 @@
-"""Parses and stores the settings with which a host also joins a HashiCorp Serf cluster (--serf, --serf-port,
---serf-join).
-"""
+"""Parses the settings with which a host also joins a HashiCorp Serf cluster (--serf, --serf-port, --serf-join)."""
 
 from __future__ import annotations
 

@@ -202,9 +202,7 @@ def _look_up_name(
             return _look_up_service(query, labels[: protocol + 1], owner, known, directory, domain, zone or owner)
     base = name if protocol is None else name.split(".", protocol + 1)[-1]
     if isinstance(directory, WithAliases) and base in directory.links:
-        return _LocalAnswer(
-            m.NXDOMAIN, (), zone or labels
-        )  # not forwarded: upstream may have an unrelated host of that name
+        return _LocalAnswer(m.NXDOMAIN, (), zone or labels)  # upstream may have an unrelated such name
     # A name that is only a parent of others, as `prod` is of `db.prod`, is unknown too. It does exist (RFC 8020, 2),
     # but musl ends its search at a name without data, and would miss the host's `prod`. An intermediate resolver that
     # concludes that `db.prod` is missing as well does so only for TTL seconds.

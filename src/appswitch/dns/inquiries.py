@@ -173,9 +173,7 @@ class Inquiries:
         return self._finish(inquiry, answer, now, sent.server)
 
     def failed(self, attempt: int, now: float) -> list[Effect]:
-        """End an attempt that failed: it got no socket, was refused, or lost its connection. Skip that server from now
-        on.
-        """
+        """End an attempt that got no socket, was refused or lost its connection. Skip its server from now on."""
         sent = self._attempts.get(attempt)
         if sent is None:
             return []

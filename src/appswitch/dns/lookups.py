@@ -75,9 +75,7 @@ class Lookups(Generic[Client]):
         return group
 
     def on_response(self, client: Client, name: str, group: QueryGroup, code: int | None, now: float) -> float | None:
-        """Note a response: `code` is 0 if the name exists, and None if inconclusive. Return when to call
-        `take_failures`.
-        """
+        """Note a response code (0: the name exists; None: inconclusive). Return when to call `take_failures`."""
         key = client, name.partition(".")[0]
         if self.groups.get(key) is not group:
             return None

@@ -1,6 +1,4 @@
-"""The queue of gossip broadcasts. Each is sent a limited number of times, the least sent and largest first (SWIM,
-4.1).
-"""
+"""The queue of gossip broadcasts. Each is sent a limited number of times, least sent and largest first (SWIM 4.1)."""
 
 from __future__ import annotations
 

@@ -28,9 +28,7 @@ class Connections:
     """Reads messages from TCP connections, and limits the total bytes buffered for all of them."""
 
     def __init__(self, reader: Callable[[], Reader], refuse: Callable[[Rejected], None], max_bytes: int) -> None:
-        """`reader` creates the parser for one connection. `refuse` is called with the error for each rejected
-        message.
-        """
+        """`reader` creates the parser for one connection. `refuse` receives the error of each rejected message."""
         self._reader = reader
         self._refuse = refuse
         self._max_bytes = max_bytes

@@ -2,8 +2,8 @@
 
 It has no I/O, clock or randomness of its own; node.py supplies them. The caller must carry out the returned effects in
 order. Times are seconds of any monotonic clock. A peer's input never makes a method raise, except for `serve`,
-`stream_done` and the readers of `streams`, which raise Rejected so that the connection can be closed. All rejected input
-is counted by reason.
+`stream_done` and the readers of `streams`, which raise Rejected so that the connection can be closed. All rejected
+input is counted by reason.
 """
 
 from __future__ import annotations
@@ -38,9 +38,7 @@ def push_pull_scale(members: int) -> int:
 
 
 class Core:
-    """The protocol state of one member. `local_state` returns the delegate's state for each push/pull (full state
-    exchange).
-    """
+    """One member's protocol state. `local_state` returns the delegate's state for a push/pull (full exchange)."""
 
     def __init__(
         self,
@@ -201,9 +199,7 @@ class Core:
         return answer, self._finish(now)
 
     def stream_done(self, stream_id: int, message: Message | None, now: float) -> list[Effect]:
-        """Handle the response to a `Stream`, or None if the exchange failed. Raises Rejected if the response is
-        invalid.
-        """
+        """Handle the response to a `Stream`, or None if it failed. Raises Rejected if the response is invalid."""
         try:
             self.streams.done(stream_id, message, now)
         except Rejected as refused:
@@ -231,9 +227,7 @@ class Core:
         return self._finish(now, wide=False)
 
     def send(self, name: str, payload: bytes, now: float) -> list[Effect]:
-        """Send a user message to one member, once, unless it is unknown or gone. Raises ValueError as `broadcast`
-        does.
-        """
+        """Send a user message once to one live member. Raises ValueError if it exceeds `payload_limit`."""
         self._check_payload(payload)
         record = self._roster.records.get(name)
         if record is not None and record.reachable and record is not self._roster.local:
@@ -332,9 +326,7 @@ class Core:
             self._outbox.gossip(record.endpoint, record.versions)
 
     def _exchange_states(self, now: float) -> None:
-        """Exchange state with a live member, and sometimes with a failed one, so that a partition heals (Serf's
-        rule).
-        """
+        """Exchange state with a live member, and sometimes a failed one so that partitions heal (Serf's rule)."""
         if now >= self._next_push_pull:
             self._next_push_pull = now + self._timings.push_pull_interval * push_pull_scale(self._roster.live)
             for record in self._roster.pick(1, lambda record: record.state == MemberState.ALIVE):

@@ -60,9 +60,7 @@ def pack_address(address: str) -> bytes:
 
 @functools.lru_cache(1 << 14)
 def unpack_address(raw: bytes) -> str:
-    """Return the canonical text of 4 or 16 bytes, with IPv4-mapped addresses as IPv4. Raises ValueError for other
-    sizes.
-    """
+    """Return the canonical text of 4 or 16 bytes (IPv4-mapped becomes IPv4). Raises ValueError for other sizes."""
     parsed = ipaddress.ip_address(raw)
     if isinstance(parsed, ipaddress.IPv6Address) and parsed.ipv4_mapped is not None:
         return str(parsed.ipv4_mapped)

@@ -69,9 +69,7 @@ class Roster:
             self.dead(Dead(record.incarnation, name, self.local.name), now)
 
     def pick(self, limit: int, predicate: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
-        """Return up to `limit` random other members. The tries are bounded, so the cost does not grow with the
-        cluster.
-        """
+        """Return up to `limit` random other members, at a cost that does not grow with the cluster."""
         if limit <= 0:
             return []
         if len(self.order) <= 3 * limit:
@@ -337,7 +335,5 @@ class Roster:
 
 
 def _supports(ours: bytes, theirs: bytes) -> bool:
-    """Return whether `ours` supports the current versions of `theirs`. Each is (min, max, current) of protocol and
-    delegate.
-    """
+    """Return whether `ours` supports what `theirs` uses. Each is (min, max, current) for protocol and delegate."""
     return ours[0] <= theirs[2] <= ours[1] and ours[3] <= theirs[5] <= ours[4]

@@ -1,6 +1,4 @@
-"""Runs a gossip member in an asyncio loop: gives the pure core (core.py) its sockets and timers, and calls the
-delegate.
-"""
+"""Runs a gossip member in an asyncio loop: gives the pure core its sockets and timers, and calls the delegate."""
 
 from __future__ import annotations
 
@@ -201,9 +199,7 @@ class Node:
         return await self._succeeds(self._core.streams.exchange(member_name, self._loop.time()))
 
     async def fetch(self, member_name: str, wanted: Mapping[str, bytes]) -> bool:
-        """Fetch the state that is newer than the `wanted` versions, for `merge_state`. Return whether the member
-        answered.
-        """
+        """Fetch state newer than the `wanted` versions, for `merge_state`. Return whether the member answered."""
         return await self._succeeds(self._core.streams.fetch(member_name, wanted, self._loop.time()))
 
     async def _succeeds(self, stream: Stream | None) -> bool:
@@ -370,7 +366,7 @@ class Node:
     async def _exchange(self, stream: Stream, *, joining: bool = False) -> None:
         """Perform a TCP exchange and pass the result to the core.
 
-        Raises OSError, TimeoutError, Rejected or StreamClosed, and NameTaken if `joining` and another member has our name.
+        Raises OSError, TimeoutError, Rejected or StreamClosed, and NameTaken if `joining` finds our name in use.
         """
         message: Message | None = None
         try:

@@ -232,9 +232,7 @@ class Prober:
             self._stream_ping(target.endpoint, Ping(probe.seq, target.name), probe.deadline)
 
     def _ask_again(self, probe: _Probe, now: float) -> None:
-        """Repeat the request to silent helpers. Their nacks count for more than a timeout, and must survive a lost
-        datagram.
-        """
+        """Ask silent helpers again. Nacks are better evidence than a timeout, and must survive a lost datagram."""
         for helper, (request, versions) in probe.silent_helpers.items():
             self._outbox.post_together([request], helper, versions)
         probe.ask_again_at = now + self._timings.probe_repeat

@@ -37,9 +37,7 @@ class SealingKeys:
         self.replace(keys)
 
     def replace(self, keys: Sequence[bytes]) -> None:
-        """Use these keys from now on. Raises ValueError, and changes nothing, if there is none or one has a wrong
-        size.
-        """
+        """Replace the keys. Raises ValueError, and changes nothing, if there is none or one has a wrong size."""
         if not keys or any(len(key) not in KEY_SIZES for key in keys):
             raise ValueError("a gossip key has 16, 24 or 32 octets, and there is at least one")
         self._ciphers = [AESGCM(key) for key in keys]

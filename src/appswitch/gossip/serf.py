@@ -70,7 +70,7 @@ Action = Broadcast | Respond | Rekey
 class SerfProtocol:
     """One member's side of the Serf protocol. The first of `keys` encrypts; an unencrypted cluster has none.
 
-    Times are seconds of any clock. Methods that read a peer's data raise Refused if it is invalid.
+    Times are seconds of any clock. Methods that read a peer's data raise Rejected if it is invalid.
     """
 
     def __init__(self, name: str, tags: Mapping[str, str], keys: Sequence[bytes]) -> None:

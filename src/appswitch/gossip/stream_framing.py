@@ -33,9 +33,7 @@ class Reader:
     """Parses one message from the bytes of a connection."""
 
     def __init__(self, label: bytes, keys: SealingKeys | None, limit: int, members: int) -> None:
-        """`limit` bounds the message's bytes, before and after decompression. `members` bounds a push/pull's
-        entries.
-        """
+        """`limit` bounds the message's bytes, compressed or not. `members` bounds the entries of a push/pull."""
         self._header = envelope.label_header(label)
         self._label = label
         self._keys = keys

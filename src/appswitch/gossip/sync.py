@@ -62,7 +62,7 @@ class SyncRequest:
 
 
 class Sync:
-    """Both sides of a sync. Methods raise Refused if the peer's message is invalid."""
+    """Both sides of a sync. Methods raise Rejected if the peer's message is invalid."""
 
     def __init__(
         self, roster: Roster, outbox: Outbox, versioned_state: VersionedState, rng: random.Random, limits: GossipLimits

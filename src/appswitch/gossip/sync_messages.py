@@ -132,9 +132,7 @@ def _member(entry: MemberEntry) -> list[object]:
 
 
 def decode(data: bytes, max_items: int, max_state_size: int) -> SyncMessage:
-    """Decode a message with at most `max_items` items or members, and `max_state_size` bytes of state. Raises
-    Refused.
-    """
+    """Decode a message. Raises Rejected if it is invalid, or if its items or its state exceed the limits."""
     reader = _Reader(data, max_items, max_state_size)
     try:
         message = reader.read_message()
@@ -146,9 +144,7 @@ def decode(data: bytes, max_items: int, max_state_size: int) -> SyncMessage:
 
 
 class _Reader:
-    """Parses one scalar at a time, so that invalid input is rejected before it expands to many times its size in
-    memory.
-    """
+    """Parses one scalar at a time, to reject invalid input before it expands to many times its size in memory."""
 
     def __init__(self, data: bytes, max_items: int, max_state_size: int) -> None:
         self._data = data

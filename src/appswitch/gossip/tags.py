@@ -1,6 +1,4 @@
-"""Encodes a member's metadata as tags in Serf's format, so that Serf's tools show them: 0xff and a msgpack string
-map.
-"""
+"""Encodes a member's metadata as tags in Serf's format, which Serf's tools show: 0xff and a msgpack string map."""
 
 from __future__ import annotations
 

@@ -248,9 +248,7 @@ def _encode_push_pull(message: PushPull) -> bytes:
 
 
 class Fields:
-    """A msgpack map from a peer. Each getter checks the field's type and bounds, and raises Rejected if they are
-    wrong.
-    """
+    """A msgpack map from a peer. Each getter raises Rejected if the field has the wrong type or is out of bounds."""
 
     def __init__(self, decoded: object) -> None:
         if not isinstance(decoded, dict):

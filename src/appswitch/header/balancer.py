@@ -1,6 +1,4 @@
-"""Parses the PROXY header, version 1 or 2, of a load balancer in front of a gateway (haproxy's
-doc/proxy-protocol.txt).
-"""
+"""Parses the PROXY header (v1 or v2) of a load balancer in front of a gateway (haproxy's doc/proxy-protocol.txt)."""
 
 from __future__ import annotations
 

@@ -112,9 +112,7 @@ def pattern(
     sender: bytes,
     party: Party | None = None,
 ) -> bytes:
-    """Return a template for one client's headers to one instance: no MAC, and 0 for the client's port and the
-    counter.
-    """
+    """Return a template for one client's headers to one instance: no MAC, and 0 as client port and counter."""
     return encode(Header(client, 0, server, port, tags, instance, epoch, sender, 0, party), ring)[:-MAC_SIZE]
 
 

@@ -11,9 +11,7 @@ _BLOCK_SIZE = 64
 
 
 def _expand(key: bytes, info: bytes) -> bytes:
-    """Return the first block of HKDF-Expand with SHA-256 (RFC 5869, 2.3). As one HMAC, it needs no `cryptography`
-    import.
-    """
+    """Return the first block of HKDF-Expand with SHA-256 (RFC 5869, 2.3), without loading `cryptography`."""
     return hmac.digest(key, info + b"\1", "sha256")
 
 
@@ -41,9 +39,7 @@ class KeyRing:
     """A cluster's header keys. Headers are written with the first and verified with any, which allows key rotation."""
 
     def __init__(self, keys: Sequence[bytes]) -> None:
-        """`keys` must be random secrets that are used only for headers. Raises ValueError if there is none, or a short
-        one.
-        """
+        """`keys` are random secrets used only for headers. Raises ValueError if there is none, or a short one."""
         if not keys or any(len(key) < KEY_SIZE for key in keys):
             raise ValueError(f"a key for headers has {KEY_SIZE} bytes or more, and there is one at least")
         prepared = [Key(key) for key in keys]

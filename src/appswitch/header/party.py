@@ -25,9 +25,7 @@ def party_bytes(party: Party) -> bytes:
 
 @lru_cache(maxsize=1024)
 def parse_party(data: bytes, tags: Tags) -> Party:
-    """Decode the attributes of an authenticated header. Later versions may append fields. Outsiders have only an
-    address.
-    """
+    """Decode an authenticated header's attributes. Later versions may append more. Outsiders have only an address."""
     try:
         outside, address, uid, name, user, host, *_ = msgpack.unpackb(data[:MAX_PARTY_SIZE])
     except (ValueError, TypeError):

@@ -50,9 +50,7 @@ class Misdirected(HeaderRefused):
 
 
 class Stale(HeaderRefused):
-    """The header is authentic, but for an earlier epoch of this listener: the peer's table is outdated, or it is a
-    replay.
-    """
+    """The header is authentic, but for this listener's earlier epoch: the peer's table is old, or it is a replay."""
 
     reason = "stale"
 

@@ -53,9 +53,7 @@ class Windows:
     """
 
     def __init__(self, memory: memoryview | None = None) -> None:
-        """`memory` has MEMORY_SIZE bytes, possibly left by a previous process. With it, sender ids must have 8
-        bytes.
-        """
+        """`memory` has MEMORY_SIZE bytes, possibly from a previous process. It requires sender ids of 8 bytes."""
         self._memory = memory
         self._by_sender: dict[bytes, Window] = {}
         if memory is not None:

@@ -34,9 +34,7 @@ class State(Enum):
 
 
 class Dialer(ABC):
-    """The failover state machine. `hosts` learns of remote failures, so that later connections try those instances
-    last.
-    """
+    """The state machine. `hosts` learns of remote failures, so that later connections try those instances last."""
 
     #: The current candidate, once one has been tried.
     row: Service

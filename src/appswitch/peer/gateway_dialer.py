@@ -32,9 +32,7 @@ class Declined(OSError):
 
 
 class GatewayDialer(Dialer):
-    """A dialer for gateways. CONNECTED means that one has sent its final `reply`, which may be the destination's
-    refusal.
-    """
+    """A dialer whose CONNECTED means that a gateway sent its final `reply`, possibly the destination's refusal."""
 
     reply: egress.GatewayReply
 

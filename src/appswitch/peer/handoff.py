@@ -198,9 +198,7 @@ class Receiver:
                 os.close(fd)
 
     def is_connection(self, fd: int) -> bool:
-        """Prepare a carrier of version 0.1.0, which sends no end because it is the connection. Return False if
-        unusable.
-        """
+        """Prepare a carrier of version 0.1.0, which is itself the connection. Return False if it is unusable."""
         carrier = view(fd)
         self._buffers.apply(carrier)
         if self._buffers.pass_rights and _has_queued_descriptors(carrier):
@@ -214,9 +212,7 @@ class Receiver:
 
 
 def _read_note(carrier: _socket.socket) -> tuple[Note, int] | None:
-    """Return a carrier's note and the passed descriptor (or -1), or None at EOF. Raises BlockingIOError if it is
-    late.
-    """
+    """Return a carrier's note and passed descriptor (or -1), or None at EOF. Raises BlockingIOError if it is late."""
     try:
         data, ancillary, _, _ = carrier.recvmsg(_NOTE.size, _ANCILLARY, _NO_WAIT)
     except BlockingIOError:

@@ -53,9 +53,7 @@ class Inbound(Generic[T]):
     received: bytes = b""
 
     def receive(self) -> T:
-        """Read what has arrived, and return the header's content. Raises Truncated if incomplete, or another
-        HeaderRefused.
-        """
+        """Return the header's content. Raises Truncated if it is still incomplete, or another HeaderRefused."""
         try:
             if not (piece := self.sock.recv(proxy2.MAX_SIZE + 1, _PEEK)):
                 raise ConnectionResetError

@@ -17,9 +17,7 @@ _VERSION = struct.Struct("!QQ")
 
 
 class RowSignatures:
-    """`key_of` returns a member's public key. `on_invalid` is called with the host and signature that fail to
-    verify.
-    """
+    """`key_of` returns a member's public key. `on_invalid` receives the host and signature that fail to verify."""
 
     def __init__(
         self, signer: Signer, key_of: Callable[[str], bytes | None], on_invalid: Callable[[str, bytes], None]
