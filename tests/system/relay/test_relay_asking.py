@@ -97,9 +97,7 @@ def program() -> Iterator[RelayProgram]:
         yield RelayProgram(AttachDevice(1, device.TUN, [CLIENT], ours.fileno(), identity=identity))
 
 
-def test_every_host_of_the_address_is_asked_once_and_the_first_that_has_a_taker_gets_all(
-    cluster: Cluster, program: RelayProgram
-) -> None:
+def test_each_host_is_asked_once_and_the_first_with_a_receiver_wins(cluster: Cluster, program: RelayProgram) -> None:
     assert cluster.ask(program)
     assert [life for life, _ in cluster.sent] == [PLACES[host].life for host in "bcd"]
     packet, key = sent(1000)
@@ -113,7 +111,7 @@ def test_every_host_of_the_address_is_asked_once_and_the_first_that_has_a_taker_
 
 
 @pytest.mark.parametrize(("verdict", "reason"), [(datagram.NOBODY, Reason.PORT), (datagram.DENIED, Reason.POLICY)])
-def test_nobody_is_there_when_all_have_said_so(
+def test_a_lookup_fails_only_after_all_hosts_have_declined(
     cluster: Cluster, program: RelayProgram, verdict: int, reason: Reason
 ) -> None:
     cluster.ask(program)
@@ -124,7 +122,7 @@ def test_nobody_is_there_when_all_have_said_so(
     assert cluster.outcome == [(reason, 1)]
 
 
-def test_what_nobody_asked_changes_nothing(cluster: Cluster, program: RelayProgram) -> None:
+def test_unsolicited_or_malformed_answers_are_ignored(cluster: Cluster, program: RelayProgram) -> None:
     cluster.ask(program)
     cluster.tell("b", 2, datagram.DATA)
     for payload in (b"", bytes(8), bytes(10)):
@@ -135,7 +133,7 @@ def test_what_nobody_asked_changes_nothing(cluster: Cluster, program: RelayProgr
     assert cluster.outcome == [("b", PLACES["b"], 9, 1)]
 
 
-def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, program: RelayProgram) -> None:
+def test_an_unanswered_lookup_leaves_no_state(cluster: Cluster, program: RelayProgram) -> None:
     cluster.ask(program)
     cluster.ask(program, 1001, now=0.5)
     cluster.tell("b", 1, datagram.NOBODY)
@@ -151,7 +149,7 @@ def test_an_answer_that_does_not_come_leaves_nothing_behind(cluster: Cluster, pr
     assert cluster.ask(program)
 
 
-def test_what_waits_is_bounded(cluster: Cluster, program: RelayProgram, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pending_lookups_are_bounded(cluster: Cluster, program: RelayProgram, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiver_queries, "_MAX_PENDING", 2)
     monkeypatch.setattr(receiver_queries, "_MAX_QUEUED", 3)
     monkeypatch.setattr(receiver_queries, "_MAX_QUEUED_BYTES", 2000)
@@ -167,7 +165,7 @@ def test_what_waits_is_bounded(cluster: Cluster, program: RelayProgram, monkeypa
     assert [found[-1] for found in cluster.outcome] == [3, 3]  # type: ignore[index]
 
 
-def test_nobody_is_asked_where_there_is_none(cluster: Cluster, program: RelayProgram) -> None:
+def test_no_lookup_is_sent_without_a_reachable_host(cluster: Cluster, program: RelayProgram) -> None:
     cluster.hosts = ["", "unknown"]
     assert not cluster.ask(program)
     cluster.hosts, cluster.endpoint = ["b"], None

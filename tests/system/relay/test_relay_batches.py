@@ -68,7 +68,7 @@ def test_datagrams_are_put_together_and_taken_apart(version: int) -> None:
 
 
 @pytest.mark.parametrize("version", [4, 6])
-def test_what_is_left_to_be_done_is_believed_only_if_it_fits(version: int) -> None:
+def test_offload_metadata_is_accepted_only_if_it_fits_the_packet(version: int) -> None:
     start, packet = START[version], made(version, bytes(MAX_SEGMENTS * 4))
     for good in (FINISHED, Unfinished(start), Unfinished(start, 4), Unfinished(start, 60000)):
         assert packets.parse(packet, good) is not None, good
@@ -91,7 +91,7 @@ def test_headers_are_read_as_they_are_written(link: int) -> None:
         assert vnet.unpack(struct.pack("=BBHHHH", *header), 0) == FINISHED
 
 
-def test_a_packet_goes_on_under_other_addresses_with_its_checksum_yet_to_come() -> None:
+def test_a_packet_with_a_pending_checksum_is_readdressed() -> None:
     packet = packets.parse(made(6, bytes(30)), Unfinished(40, 10))
     assert packet is not None
     changed = rewrite(packet, Rewrite(bytes(15) + b"\7", 7, bytes(15) + b"\x08", 8))
@@ -140,7 +140,7 @@ def begun(bench: Bench, kinds: tuple[str, str] = ("tun-vnet", "tun-vnet")) -> tu
     return one, two
 
 
-def test_alike_ones_that_follow_each_other_go_as_one(bench: Bench) -> None:
+def test_consecutive_similar_datagrams_are_batched(bench: Bench) -> None:
     one, two = begun(bench)
     marked = bytearray(frame(b"CCCC"))
     marked[vnet.SIZE + 1] = 0x10
@@ -157,7 +157,7 @@ def test_alike_ones_that_follow_each_other_go_as_one(bench: Bench) -> None:
     assert bench.stats["datagrams"] == 8
 
 
-def test_order_is_kept_with_what_must_be_looked_at(bench: Bench) -> None:
+def test_order_is_preserved_between_fast_and_slow_path(bench: Bench) -> None:
     one, two = begun(bench)
     long = b"L" * 3000
     for each in (frame(b"AAAA"), frame(long), frame(b"BBBB"), frame(b"CCCC", left=FINISHED), frame(b"DDDD", 1001)):
@@ -178,7 +178,7 @@ def test_a_batch_has_no_more_than_fits(bench: Bench, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("kind", ["tun-vnet", "tun"])
-def test_a_batch_goes_whole_or_is_cut_and_takes_its_time(bench: Bench, kind: str) -> None:
+def test_a_batch_is_forwarded_whole_or_segmented_over_several_turns(bench: Bench, kind: str) -> None:
     one, two = begun(bench, ("tun-vnet", kind))
     bench.relay._programs[1].last_iteration = bench.relay._iteration - 1
     for _ in range(2):
@@ -202,7 +202,7 @@ def test_a_batch_goes_whole_or_is_cut_and_takes_its_time(bench: Bench, kind: str
         (1, 0, 0, 0, 0xFFF0, 6),
     ],
 )
-def test_a_header_that_does_not_fit_goes_nowhere(bench: Bench, header: tuple[int, ...]) -> None:
+def test_a_header_that_does_not_fit_is_dropped(bench: Bench, header: tuple[int, ...]) -> None:
     one, two = begun(bench)
     one.send(struct.pack("=BBHHHH", *header) + frame(bytes(MAX_SEGMENTS + 1))[vnet.SIZE :])
     one.send(frame(b"next"))
@@ -223,7 +223,7 @@ def test_frames_that_are_cut_off(bench: Bench, short: int) -> None:
     assert came == frame(b"next")
 
 
-def test_a_program_that_leaves_takes_its_way_along(bench: Bench) -> None:
+def test_detaching_a_program_removes_its_fast_path(bench: Bench) -> None:
     begun(bench)
     flows = bench.relay._datagrams
     assert flows is not None

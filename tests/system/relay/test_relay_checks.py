@@ -32,7 +32,7 @@ def test_an_extension_header_is_as_long_as_it_says() -> None:
     assert ipv6(60, options + b"what follows").transport == b"what follows"
 
 
-def test_only_unreachable_is_a_complaint() -> None:
+def test_only_destination_unreachable_is_parsed_as_an_icmp_error() -> None:
     rest = bytes(7) + packets.udp(THERE, 1, HERE, 2, b"x")
     assert parse_icmp_error(ipv6(packets.ICMPV6, b"\1" + rest)) is not None
     assert parse_icmp_error(ipv6(packets.ICMPV6, b"\x80" + rest)) is None

@@ -27,7 +27,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     made.close()
 
 
-def test_it_goes_on_as_it_is_and_its_answer_too(bench: Bench) -> None:
+def test_a_datagram_and_its_reply_are_forwarded_unchanged(bench: Bench) -> None:
     one, two = bench.attach(A), bench.attach(B)
     for payload in (b"", b"first", bytes(65507)):
         one.send(datagram(A, 1000, B, 2000, payload))
@@ -40,7 +40,7 @@ def test_it_goes_on_as_it_is_and_its_answer_too(bench: Bench) -> None:
     assert bench.stats["datagrams"] == 6
 
 
-def test_reserved_addresses_are_unicast_and_groups_are_not(bench: Bench) -> None:
+def test_reserved_addresses_are_unicast_and_multicast_ones_are_not(bench: Bench) -> None:
     """240.0.0.0/4: as the kernel has it, and as it is over TCP."""
     one, reserved = bench.attach(A), bench.attach("240.0.0.2")
     for address in ("224.0.0.1", "239.1.2.3", "255.255.255.255"):
@@ -53,7 +53,7 @@ def test_reserved_addresses_are_unicast_and_groups_are_not(bench: Bench) -> None
     assert bench.stats["egress"] == bench.stats["refused"] == 0
 
 
-def test_nobody_sends_from_another_s_address(bench: Bench) -> None:
+def test_a_program_cannot_send_from_anothers_address(bench: Bench) -> None:
     one, two, three = bench.attach(A), bench.attach(B), bench.attach(C)
     one.send(datagram(A, 1000, B, 2000))
     bench.turn()
@@ -117,7 +117,7 @@ def test_no_descriptors_are_left_when_programs_have_gone(bench: Bench) -> None:
     assert one.recv(100) == b""
 
 
-def test_what_two_programs_have_in_common_is_told_apart_by_a_port(bench: Bench) -> None:
+def test_programs_with_the_same_address_and_port_get_distinct_ports(bench: Bench) -> None:
     """Of one address and one port, talking to one service: as behind a translator."""
     twins, server = [bench.attach(A), bench.attach(A)], bench.attach(B)
     shown = []
@@ -136,7 +136,7 @@ def test_what_two_programs_have_in_common_is_told_apart_by_a_port(bench: Bench) 
         assert twin.recv(100) == datagram(B, 2000, A, 1000, b"to %d" % number)
 
 
-def test_an_error_comes_back_to_whoever_sent(bench: Bench) -> None:
+def test_an_error_is_returned_to_the_sender(bench: Bench) -> None:
     one, two = bench.attach(A), bench.attach(B)
     sent = datagram(A, 1000, B, 2000)
     one.send(sent)
@@ -159,7 +159,7 @@ def test_an_error_comes_back_to_whoever_sent(bench: Bench) -> None:
         one.recv(100)
 
 
-def test_another_host_reaches_nobody_without_an_address_of_his_own(bench: Bench) -> None:
+def test_a_remote_host_cannot_reach_a_program_without_an_identity(bench: Bench) -> None:
     """Whatever its relay says: policy holds on both hosts."""
     known, unknown = A, "169.254.7.7"
     who = Identity(None, pack(unknown), (), 0, named=False)
@@ -175,7 +175,7 @@ def test_another_host_reaches_nobody_without_an_address_of_his_own(bench: Bench)
     assert bench.stats["udp_misdirected"] == 1
 
 
-def test_of_another_host_the_one_who_was_asked_may_answer_from_any_port(bench: Bench) -> None:
+def test_only_the_contacted_remote_peer_may_answer_from_any_port(bench: Bench) -> None:
     vip, life = "169.254.7.7", b"another!"
     who = Identity(None, pack(vip), (("group", "1"),), 0, named=False)
     client = bench.attach(vip, identity=who)

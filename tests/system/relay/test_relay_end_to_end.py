@@ -50,14 +50,14 @@ RESOLVERS = [
 
 
 @pytest.mark.parametrize(("family", "address"), RESOLVERS)
-def test_whatever_resolver_is_asked(web: Any, family: int, address: str) -> None:
+def test_any_resolver_address_answers(web: Any, family: int, address: str) -> None:
     assert data(exchange(web.socket(family), address, "WEB")) == ["100.64.1.2"]
     assert data(exchange(web.socket(family), address, "web.appswitch", "AAAA")) == ["fd00::2"]
     assert exchange(web.socket(family), address, "no.appswitch").header.rcode == dnslib.RCODE.NXDOMAIN
     assert data(exchange(web.socket(family), address, "www.test")) == ["192.0.2.1"]
 
 
-def test_an_unconnected_socket_sees_whom_it_asked(web: Any) -> None:
+def test_an_unconnected_socket_sees_the_address_that_it_queried(web: Any) -> None:
     with web.socket() as sock:
         for address in ("192.0.2.1", "192.0.2.2"):
             sock.sendto(query("db"), (address, 53))

@@ -29,7 +29,7 @@ def test_silence_ends_no_conversation() -> None:
     assert ended == []
 
 
-def test_of_too_many_the_closed_ones_go_first_and_then_the_longest_silent() -> None:
+def test_closed_conversations_are_evicted_first_then_the_longest_idle() -> None:
     closed: set[bytes] = set()
     table, _ = flows(most=16, is_open=lambda owner, key: key not in closed)
     for number in range(16):
@@ -42,7 +42,7 @@ def test_of_too_many_the_closed_ones_go_first_and_then_the_longest_silent() -> N
     assert set(table.hops("a")) == {b"there%d" % number for number in range(19)} - closed - {b"there1"}
 
 
-def test_of_too_many_in_all_whoever_has_most_gives_room() -> None:
+def test_the_total_limit_evicts_from_the_busiest_program() -> None:
     table, _ = flows(most=100, max_total=20)
     joined(table, "modest", "b", 0, 0.0)
     for number in range(1, 60):
@@ -51,7 +51,7 @@ def test_of_too_many_in_all_whoever_has_most_gives_room() -> None:
     assert table.find("modest", b"there0", 60.0) is not None
 
 
-def test_an_answer_may_come_from_another_port_to_the_one_that_asked_alone() -> None:
+def test_an_answer_from_another_port_matches_only_the_asking_client() -> None:
     table, _ = flows()
     flow = table.create("client", 0.0)
     table.add_hop(flow, "client", b"toward" + bytes([0, 9, 0, 69]), "server")
@@ -64,13 +64,13 @@ def test_an_answer_may_come_from_another_port_to_the_one_that_asked_alone() -> N
     assert table.find_any_port("server", b"back" + bytes([1, 1, 0, 9])) is None
 
 
-def test_others_datagrams_with_the_same_key_go_their_own_way() -> None:
+def test_keys_are_scoped_to_their_program() -> None:
     table, _ = flows()
     joined(table, "a", "b", 1, 0.0)
     assert table.find("c", b"there1", 1.0) is None
 
 
-def test_whoever_leaves_takes_all_conversations_along() -> None:
+def test_removing_a_program_removes_its_conversations() -> None:
     table, _ = flows()
     joined(table, "a", "b", 1, 0.0)
     joined(table, "a", "c", 2, 0.0)
@@ -82,7 +82,7 @@ def test_whoever_leaves_takes_all_conversations_along() -> None:
     assert len(table) == 1
 
 
-def test_a_conversation_that_takes_another_s_place_leaves_nothing_of_it() -> None:
+def test_a_replaced_conversation_is_removed_completely() -> None:
     table, ended = flows()
     joined(table, "a", "b", 1, 0.0)
     flow = table.create("a", 1.0)
@@ -92,7 +92,7 @@ def test_a_conversation_that_takes_another_s_place_leaves_nothing_of_it() -> Non
     assert not table.hops("b")
 
 
-def test_a_port_that_is_closed_sets_its_clients_free() -> None:
+def test_closing_a_port_ends_its_conversations() -> None:
     table, _ = flows()
     for port in (80, 81):
         flow = table.create("client", 0.0)
@@ -103,7 +103,7 @@ def test_a_port_that_is_closed_sets_its_clients_free() -> None:
     assert table.find("client", b"x81", 1.0) is not None
 
 
-def test_a_passing_word_does_not_last_however_often_it_is_asked() -> None:
+def test_a_temporary_entry_expires_despite_lookups() -> None:
     table, _ = flows()
     table.add_hop(table.create("a", 0.0, 1.0), "a", b"key", "no")
     assert table.find("a", b"key", 0.9) is not None
@@ -111,7 +111,7 @@ def test_a_passing_word_does_not_last_however_often_it_is_asked() -> None:
 
 
 @given(st.lists(st.tuples(st.sampled_from("ab"), st.integers(0, 40)), max_size=200))
-def test_never_more_than_so_many_and_nothing_is_left_over(steps: list[tuple[str, int]]) -> None:
+def test_the_table_is_bounded_and_leaks_no_entries(steps: list[tuple[str, int]]) -> None:
     table, _ = flows(most=8)
     for now, (client, number) in enumerate(steps):
         if table.find(client, b"there%d" % number, float(now)) is None:

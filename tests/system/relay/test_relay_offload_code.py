@@ -155,7 +155,7 @@ both = pytest.mark.parametrize("version", [4, 6])
 
 
 @both
-def test_what_is_entered_goes_by(kind: str, version: int) -> None:
+def test_a_flow_in_the_map_bypasses_the_relay(kind: str, version: int) -> None:
     def work() -> None:
         pair = Pair(kind)
         sender, receiver = pair.sockets(version)
@@ -175,7 +175,7 @@ def test_what_is_entered_goes_by(kind: str, version: int) -> None:
 
 
 @both
-def test_silence_changes_nothing(kind: str, version: int) -> None:
+def test_an_idle_map_entry_still_forwards(kind: str, version: int) -> None:
     def work() -> None:
         pair = Pair(kind)
         sender, receiver = pair.sockets(version)
@@ -188,7 +188,7 @@ def test_silence_changes_nothing(kind: str, version: int) -> None:
 
 
 @both
-def test_all_that_is_not_plain_comes_to_the_relay(kind: str, version: int) -> None:
+def test_unusual_packets_go_to_the_relay(kind: str, version: int) -> None:
     def work() -> None:
         pair = Pair(kind)
         sender, receiver = pair.sockets(version)
@@ -215,7 +215,7 @@ def test_all_that_is_not_plain_comes_to_the_relay(kind: str, version: int) -> No
     in_child(work)
 
 
-def test_the_hub_lets_nothing_else_by(kind: str) -> None:
+def test_the_hub_forwards_no_forged_frames(kind: str) -> None:
     """Whatever a program puts into its door: frames of its own making."""
 
     def work() -> None:
@@ -239,7 +239,7 @@ def test_the_hub_lets_nothing_else_by(kind: str) -> None:
     in_child(work)
 
 
-def test_without_its_door_a_program_talks_by_the_relay(kind: str) -> None:
+def test_a_program_without_its_veth_uses_the_relay(kind: str) -> None:
     """What it had entered does no harm; another door is as good as the first."""
 
     def work() -> None:
@@ -267,7 +267,7 @@ def test_without_its_door_a_program_talks_by_the_relay(kind: str) -> None:
     in_child(work)
 
 
-def test_a_door_that_is_shut_leaves_nothing(kind: str) -> None:
+def test_removing_a_veth_leaks_no_device_or_descriptor(kind: str) -> None:
     def work() -> None:
         opened: list[object] = []
         poller = Poller()
@@ -299,7 +299,7 @@ def test_a_map_has_bounds() -> None:
     os.close(table.fd)
 
 
-def test_a_program_that_does_as_it_likes_is_refused() -> None:
+def test_the_verifier_rejects_an_invalid_program() -> None:
     bad = struct.pack("=BBhi", 0x95, 0, 0, 0)  # R0 was never set
     with pytest.raises(OSError, match="Permission denied"):
         loader.load("bad", bad, tcx.PROGRAM_TYPE)

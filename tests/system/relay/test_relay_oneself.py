@@ -32,7 +32,7 @@ SOCKETS = st.builds(
 )
 
 
-def test_where_sockets_take() -> None:
+def test_bound_endpoints_follow_from_the_sockets() -> None:
     assert bound_endpoints(V4, [Socket(ANY4, 1, False)]) == {LocalEndpoint(LOOPBACK4, 1), LocalEndpoint(V4, 1)}
     assert bound_endpoints(V4, [Socket(ANY, 1, True)]) == {LocalEndpoint(LOOPBACK4, 1), LocalEndpoint(V4, 1)}
     assert bound_endpoints(V4, [Socket(ANY, 1, False), Socket(LOOPBACK6, 2, False)]) == set()
@@ -46,7 +46,9 @@ def test_where_sockets_take() -> None:
 
 
 @given(VIPS, st.dictionaries(st.integers(0, 5), st.frozensets(SOCKETS, max_size=4), max_size=5))
-def test_what_others_have_and_it_has_not_leaves_a_program(vip: bytes, sockets: dict[int, frozenset[Socket]]) -> None:
+def test_rules_route_out_endpoints_that_only_other_programs_have_bound(
+    vip: bytes, sockets: dict[int, frozenset[Socket]]
+) -> None:
     taken = {owner: bound_endpoints(vip, found) for owner, found in sockets.items()}
     found = plan(vip, taken)
     assert found.keys() == taken.keys()
@@ -62,7 +64,7 @@ def test_what_others_have_and_it_has_not_leaves_a_program(vip: bytes, sockets: d
             assert leaves == (theirs or (some and port in ALIAS_PORTS))
 
 
-def test_too_many_are_cut_off_at_the_same_place() -> None:
+def test_rules_are_truncated_at_the_limit() -> None:
     many = bound_endpoints(V4, [Socket(ANY4, port, False) for port in range(1000, 2000)])
     rules = plan(V4, {1: many, 2: frozenset[LocalEndpoint]()})[2]
     assert len(rules) == MAX_RULES
@@ -86,7 +88,7 @@ def test_a_client_keeps_its_port() -> None:
     assert PortAliases[str]().port("a", 40000, ALIAS_PORTS) == 40000
 
 
-def test_ports_that_were_unused_for_longest_are_given_again() -> None:
+def test_the_least_recently_used_ports_are_reused() -> None:
     shown: PortAliases[int] = PortAliases()
     first = [shown.port(0, port, ()) for port in range(len(ALIAS_PORTS))]
     assert sorted(first) == list(ALIAS_PORTS)
@@ -98,14 +100,14 @@ def test_ports_that_were_unused_for_longest_are_given_again() -> None:
 
 
 @given(st.lists(st.tuples(st.integers(0, 3), st.integers(1024, 1060)), max_size=60))
-def test_no_two_clients_are_shown_alike(clients: list[tuple[int, int]]) -> None:
+def test_each_client_gets_a_unique_port_alias(clients: list[tuple[int, int]]) -> None:
     shown: PortAliases[int] = PortAliases()
     ports = {client: shown.port(*client, ()) for client in clients}
     assert len(set(ports.values())) == len(ports)
     assert all(shown.client(port) == client for client, port in ports.items())
 
 
-def test_who_costs_much_must_wait() -> None:
+def test_an_exhausted_cpu_budget_refills_over_time() -> None:
     allowance = CpuBudget(0.2, 0.05, 100.0)
     for _ in range(20):
         assert allowance.has_time_left(100.0)
@@ -117,7 +119,7 @@ def test_who_costs_much_must_wait() -> None:
     assert allowance.has_time_left(125.0)
 
 
-def test_what_fails_is_tried_again_ever_later_and_what_lies_far_back_is_forgiven() -> None:
+def test_retries_back_off_and_reset_after_a_quiet_period() -> None:
     retries, pauses = Retries(), Retries.DELAYS
     for pause in pauses:
         assert retries.failed(100.0) == 100.0 + pause

@@ -61,7 +61,7 @@ def server() -> Iterator[socket.socket]:
         yield made
 
 
-def test_the_host_takes_it_for_its_user_s(bench: Bench, server: socket.socket) -> None:
+def test_the_hosts_socket_belongs_to_the_programs_user(bench: Bench, server: socket.socket) -> None:
     """Its firewall goes by that: `meta skuid` (nft(8))."""
     if os.geteuid() != 0:
         pytest.skip("only root has sockets of others")
@@ -72,7 +72,7 @@ def test_the_host_takes_it_for_its_user_s(bench: Bench, server: socket.socket) -
     assert [row[7] for row in rows if row[1].endswith(f":{port:04X}")] == ["4711"]
 
 
-def test_an_error_is_told_of_the_address_that_it_is_about(bench: Bench, server: socket.socket) -> None:
+def test_an_error_is_reported_for_the_address_that_caused_it(bench: Bench, server: socket.socket) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as reserved:
         reserved.bind(("127.0.0.1", 0))
         nobody = reserved.getsockname()
@@ -88,7 +88,7 @@ def test_an_error_is_told_of_the_address_that_it_is_about(bench: Bench, server: 
     assert bench.heard[before:] == [(1, nobody, None, 111)]
 
 
-def test_silent_ones_are_kept_as_long_as_the_program_keeps_the_socket(bench: Bench) -> None:
+def test_idle_outlets_stay_while_the_program_keeps_its_socket(bench: Bench) -> None:
     for port in (1, 2, 3):
         bench.open(port).last_used = bench.clock.now + (port == 3) * IDLE_TIMEOUT / 2
     bench.closed.update((2, 3))
@@ -97,7 +97,7 @@ def test_silent_ones_are_kept_as_long_as_the_program_keeps_the_socket(bench: Ben
         assert bench.ports() == left
 
 
-def test_of_too_many_the_closed_ones_go_first(bench: Bench) -> None:
+def test_closed_outlets_are_evicted_first(bench: Bench) -> None:
     for port in range(MAX_PER_PROGRAM):
         bench.open(port).last_used = float(port)
     bench.closed.update((77, 200))

@@ -62,7 +62,7 @@ def test_parse_ignores_what_follows_the_packet() -> None:
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize(("length", "whole"), [(0, False), (7, False), (8, True), (13, True), (14, False)])
-def test_a_datagram_is_as_long_as_its_header_says_or_none(version: int, length: int, whole: bool) -> None:
+def test_a_datagram_has_its_headers_length_or_is_rejected(version: int, length: int, whole: bool) -> None:
     body = struct.pack("!HHHH", 4000, 123, length, 0) + b"hello"
     packet = sent(version, body=body)
     assert packet.datagram == (packets.UdpDatagram(4000, 123, b"hello"[: length - 8]) if whole else None)
@@ -181,7 +181,9 @@ def test_icmpv6_that_is_never_answered(kind: int) -> None:
         (6, "source", "::"),
     ],
 )
-def test_groups_and_nobody_get_no_answer(protocol: int, version: int, place: str, address: str) -> None:
+def test_multicast_and_unspecified_addresses_get_no_answer(
+    protocol: int, version: int, place: str, address: str
+) -> None:
     body = datagram() if protocol == UDP else struct.pack("!HHIIBBHHH", 1, 2, 3, 4, 80, 2, 0, 0, 0)
     assert refusal(sent(version, protocol, body)) is not None
     assert refusal(sent(version, protocol, body, **{place: address})) is None
@@ -288,7 +290,7 @@ def test_the_checksum(data: bytes) -> None:
     st.integers(0, 2**32 - 1),
     st.sampled_from(("both", "first", "rest", "swapped")),
 )
-def test_halves_are_fragments_of_which_the_datagram_is_made_again(payload: bytes, number: int, came: str) -> None:
+def test_a_fragmented_datagram_is_reassembled(payload: bytes, number: int, came: str) -> None:
     source, destination = pack(CLIENT[6]), pack(SERVER[6])
     packet = packets.udp(source, 4000, destination, 5000, payload, 0x20)
     assert packet is not None
@@ -306,7 +308,7 @@ def test_halves_are_fragments_of_which_the_datagram_is_made_again(payload: bytes
 
 @pytest.mark.parametrize("version", [4, 6])
 @pytest.mark.parametrize("order", [(0, 1, 2), (0, 0, 2), (0, 2, 1), (1, 0, 2)])
-def test_a_datagram_is_made_of_its_own_fragments_in_order_alone(version: int, order: tuple[int, ...]) -> None:
+def test_reassembly_takes_only_a_datagrams_own_fragments_in_order(version: int, order: tuple[int, ...]) -> None:
     """Two parts of one length may stand for each other by their number, but not by their place."""
     body = datagram(bytes(range(40)))
     parts = []

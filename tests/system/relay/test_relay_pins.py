@@ -13,7 +13,7 @@ def reopened(pins: Pins, path: Path, capacity: int = 8) -> Pins:
     return Pins(str(path), capacity)
 
 
-def test_the_next_process_finds_what_was_not_removed(tmp_path: Path) -> None:
+def test_remaining_pins_are_found_by_the_next_process(tmp_path: Path) -> None:
     pins = Pins(str(path := tmp_path / "pins"), 8)
     for key in (A, B, C):
         pins.hold(key, ONE)

@@ -19,7 +19,7 @@ def sizes(count: int) -> st.SearchStrategy[bytes]:
 
 
 @given(st.sampled_from([4, 16]), st.data(), ports, ports, ports, ports, st.binary(max_size=300))
-def test_it_is_as_if_it_had_been_sent_so(
+def test_a_readdressed_packet_equals_a_newly_built_one(
     size: int, data: st.DataObject, a: int, b: int, c: int, d: int, payload: bytes
 ) -> None:
     source, destination, other, another = (data.draw(sizes(size)) for _ in range(4))
@@ -46,7 +46,7 @@ def test_without_a_checksum_it_stays_without_one() -> None:
 
 @pytest.mark.parametrize("reason", list(Reason))
 @pytest.mark.parametrize("size", [4, 16])
-def test_a_complaint_is_understood(size: int, reason: Reason) -> None:
+def test_an_icmp_error_is_parsed(size: int, reason: Reason) -> None:
     source, destination = b"\x0a" + bytes(size - 2) + b"\1", b"\x0a" + bytes(size - 2) + b"\2"
     sent = packets.parse(packets.udp(source, 1000, destination, 2000, b"payload") or b"")
     assert sent is not None
@@ -62,7 +62,7 @@ def test_a_complaint_is_understood(size: int, reason: Reason) -> None:
 
 
 @given(st.sampled_from([packets.ICMP, packets.ICMPV6]), st.binary(max_size=120))
-def test_whatever_an_error_quotes_nothing_breaks(protocol: int, body: bytes) -> None:
+def test_an_icmp_error_may_quote_any_bytes(protocol: int, body: bytes) -> None:
     for kind in (b"\1\4", b"\3\3"):
         content = kind + bytes(6) + body
         v4 = struct.pack("!BBHHHBBH", 0x45, 0, 20 + len(content), 0, 0, 64, protocol, 0) + bytes(8) + content

@@ -3,7 +3,7 @@
 from appswitch.relay.log_limiter import LogLimiter
 
 
-def test_each_thing_once_in_an_interval() -> None:
+def test_each_refusal_is_logged_once_per_interval() -> None:
     refusals = LogLimiter(interval=60, burst=20)
     assert refusals.should_log(1, ("192.0.2.1", 123), 0)
     assert not refusals.should_log(1, ("192.0.2.1", 123), 59)

@@ -74,7 +74,7 @@ def markers(where: Path) -> list[str]:
     return os.listdir(where / loopback.SHARED_VIPS_DIRECTORY)
 
 
-def test_who_cannot_have_rules_is_left_out(tmp_path: Path, sockets: ExitStack) -> None:
+def test_a_program_that_cannot_have_rules_is_excluded(tmp_path: Path, sockets: ExitStack) -> None:
     shared = TimedLoopback(str(tmp_path))
     programs = [program(sockets, str(number)) for number in range(20)]
     for each in programs:
@@ -151,7 +151,7 @@ def test_rules_that_could_not_be_set_are_tried_again(
     assert all("again" in line for line in said[2:])
 
 
-def test_rules_are_not_tried_without_end(
+def test_retries_of_rules_are_limited(
     tmp_path: Path, sockets: ExitStack, kernel: Kernel, caplog: pytest.LogCaptureFixture
 ) -> None:
     shared = TimedLoopback(str(tmp_path))
@@ -182,7 +182,7 @@ def test_rules_are_not_tried_without_end(
         assert shared.moments() == []
 
 
-def test_a_bind_whose_end_is_not_told_is_over_some_time(tmp_path: Path, sockets: ExitStack, kernel: Kernel) -> None:
+def test_an_unfinished_bind_expires(tmp_path: Path, sockets: ExitStack, kernel: Kernel) -> None:
     shared = TimedLoopback(str(tmp_path))
     one, two = (program(sockets, name) for name in ("one", "two"))
     for each in (one, two):
@@ -206,7 +206,7 @@ def test_a_bind_whose_end_is_not_told_is_over_some_time(tmp_path: Path, sockets:
     assert ports(shared, two) == set()
 
 
-def test_each_bind_has_its_time(tmp_path: Path, sockets: ExitStack, kernel: Kernel) -> None:
+def test_each_bind_has_its_own_deadline(tmp_path: Path, sockets: ExitStack, kernel: Kernel) -> None:
     shared = TimedLoopback(str(tmp_path))
     one = program(sockets, "one")
     shared.attach(one)
@@ -221,7 +221,7 @@ def test_each_bind_has_its_time(tmp_path: Path, sockets: ExitStack, kernel: Kern
     assert shared.moments() == []
 
 
-def test_what_is_no_virtual_ip_s_is_left_alone(tmp_path: Path) -> None:
+def test_files_that_are_not_virtual_ip_markers_are_left_alone(tmp_path: Path) -> None:
     directory = tmp_path / loopback.SHARED_VIPS_DIRECTORY
     (directory / "aa").mkdir(parents=True)
     for name in (".strange", VIP.hex()):
@@ -230,7 +230,7 @@ def test_what_is_no_virtual_ip_s_is_left_alone(tmp_path: Path) -> None:
     assert sorted(markers(tmp_path)) == [".strange", "aa"]
 
 
-def test_announcements_that_are_never_over_are_few(
+def test_unfinished_announcements_are_bounded(
     tmp_path: Path, sockets: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(loopback, "_BIND_CPU_BURST", 1000.0)
@@ -242,7 +242,7 @@ def test_announcements_that_are_never_over_are_few(
     assert len(cast(Any, shared)._announced[one][5000]) <= 16
 
 
-def test_rules_that_do_not_end_are_left(sockets: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clearing_endless_rules_gives_up(sockets: ExitStack, monkeypatch: pytest.MonkeyPatch) -> None:
     asked = []
 
     def ask(_: rules.Rules, messages: list[Any]) -> list[int]:
@@ -254,7 +254,7 @@ def test_rules_that_do_not_end_are_left(sockets: ExitStack, monkeypatch: pytest.
     assert 100 < len(asked) < 10_000
 
 
-def test_what_one_has_bound_alone_is_looked_at_when_another_comes(
+def test_a_programs_ports_are_rescanned_when_a_second_one_attaches(
     tmp_path: Path, sockets: ExitStack, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     read: list[Any] = []
@@ -287,7 +287,7 @@ class Diag:
         return self._found
 
 
-def test_a_bind_of_which_nothing_more_was_told_is_looked_for(
+def test_an_announced_bind_without_a_result_is_checked_later(
     tmp_path: Path, sockets: ExitStack, kernel: Kernel
 ) -> None:
     table = cast(Any, SimpleNamespace(services=lambda *_: []))

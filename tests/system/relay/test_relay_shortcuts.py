@@ -21,7 +21,7 @@ def open_both(plan: Shortcuts) -> UdpFlow:
     return flow
 
 
-def test_each_direction_waits_for_both_doors_and_for_its_sender() -> None:
+def test_each_direction_waits_for_both_veths_and_for_its_sender() -> None:
     plan, flow = Shortcuts(), conversation()
     assert plan.request(flow) == ["1", "2"]
     assert plan.request(conversation(key=b"C" * 12, back=b"D" * 12)) == [], "they are being made"
@@ -42,14 +42,14 @@ def test_each_direction_waits_for_both_doors_and_for_its_sender() -> None:
     assert plan.remove_flow(flow) == plan.entries(flow) == []
 
 
-def test_what_ends_before_it_is_entered_is_never_entered() -> None:
+def test_a_flow_that_ends_early_never_enters_the_map() -> None:
     plan = Shortcuts()
     flow = open_both(plan)
     assert plan.remove_flow(flow) == []
     assert plan.take_ready("1") == plan.take_ready("2") == []
 
 
-def test_a_program_that_ends_takes_its_door_along() -> None:
+def test_a_programs_veth_is_removed_when_it_ends() -> None:
     plan = Shortcuts()
     plan.remove_flow(open_both(plan))
     plan.remove_program("2")
@@ -60,7 +60,7 @@ def test_a_program_that_ends_takes_its_door_along() -> None:
     assert plan.take_ready("1") == [(again, MapEntry(map_key(11, A), 33))]
 
 
-def test_a_program_that_can_have_no_door_has_conversations_by_the_relay() -> None:
+def test_a_program_that_cannot_have_a_veth_uses_the_relay() -> None:
     plan, flow = Shortcuts(), conversation()
     plan.request(flow)
     plan.set_veth("1", 11)
@@ -83,7 +83,7 @@ def test_keys_of_both_versions_differ() -> None:
     assert map_key(7, bytes(36)) == KEY.pack(7, 6, bytes(36)) != map_key(7, bytes(12))
 
 
-def test_a_conversation_that_goes_past_the_relay_is_not_silent() -> None:
+def test_an_offloaded_conversation_does_not_count_as_idle() -> None:
     seen = {"at": 0.0}
     gone: list[UdpFlow] = []
     flows = FlowTable(lambda _: None, max_per_owner=8, last_seen=lambda _: seen["at"], on_drop=gone.append)

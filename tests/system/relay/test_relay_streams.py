@@ -120,7 +120,7 @@ def test_more_queries_than_are_taken_at_a_time(bench: Bench) -> None:
     assert client.recv(65536) == framed(*(b"re:" + query for query in queries))
 
 
-def test_a_client_waits_when_it_has_too_many_queries_in_hand(bench: Bench) -> None:
+def test_a_client_waits_when_it_has_too_many_pending_queries(bench: Bench) -> None:
     client = bench.client()
     client.send(framed(*[b"later"] * (dns_streams.MAX_PIPELINED + 10)))
     bench.turn()
@@ -154,7 +154,7 @@ def test_a_client_that_is_gone(bench: Bench) -> None:
     bench.later[0](b"late")
 
 
-def test_a_stalled_client_holds_up_nobody_and_stops_being_read(bench: Bench) -> None:
+def test_a_stalled_client_blocks_no_other_and_stops_being_read(bench: Bench) -> None:
     bench.size = 30000
     stalled, other = bench.client(), bench.client(2)
     sent = 0
@@ -261,7 +261,7 @@ def test_another_users_worker_is_turned_away(bench: Bench, monkeypatch: pytest.M
     assert ours.recv(1) == b""
 
 
-def test_a_new_listener_takes_the_place_of_an_old_one(bench: Bench) -> None:
+def test_a_new_listener_replaces_an_old_one(bench: Bench) -> None:
     successor = Bench(bench.path)
     bench.streams.close()  # the old one leaves the new one's socket alone
     bench.streams = successor.streams

@@ -119,7 +119,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     made.control.close()
 
 
-def test_one_turn_serves_everybody_however_much_one_sends(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_turn_serves_all_programs_however_much_one_sends(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     flooding, modest = bench.attach(1), bench.attach(2)
     endless = {program.fd for program in bench.relay._programs.values() if program.id == 1}
     real = device.read_frame
@@ -204,7 +204,7 @@ def test_one_question_of_two_programs_is_answered_to_each_as_it_asked(bench: Ben
     assert heard(two) == [(4002, 8, "SAME.test.", ["192.0.2.1"])]
 
 
-def test_a_program_that_guesses_ids_answers_nobody(bench: Bench) -> None:
+def test_a_program_cannot_forge_answers_by_guessing_ids(bench: Bench) -> None:
     """It knows all that a client can know, and sends answers under every id to every place where one is waited for."""
     victim, guesser = bench.attach(1), bench.attach(2)
     victim.send(asking("bank.test", 7))
@@ -230,7 +230,7 @@ def test_a_program_that_guesses_ids_answers_nobody(bench: Bench) -> None:
     assert heard(victim) == [(4000, 7, "bank.test.", ["192.0.2.1"])]
 
 
-def test_what_one_program_expects_is_no_answer_for_another(bench: Bench) -> None:
+def test_an_awaited_name_resolves_only_for_the_waiting_program(bench: Bench) -> None:
     waiting, other = bench.attach(1, {"later": "100.64.9.9"}), bench.attach(2)
     for program in (waiting, other):
         program.send(asking("later.appswitch", 7))
@@ -239,7 +239,7 @@ def test_what_one_program_expects_is_no_answer_for_another(bench: Bench) -> None
     assert heard(other) == [(4000, 7, "later.appswitch.", [])]
 
 
-def test_what_was_kept_gives_way_to_the_table(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_table_overrides_a_cached_answer(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     program = bench.attach(1)
     for _ in range(2):
         program.send(asking("soon", 7))
@@ -267,6 +267,6 @@ def test_garbage_from_a_device(bench: Bench, raw: bytes) -> None:
     assert packets.parse(program.recv(65535)) is not None
 
 
-def test_the_end_of_the_control_socket_is_the_end(bench: Bench) -> None:
+def test_the_relay_exits_when_the_control_socket_closes(bench: Bench) -> None:
     bench.control.close()
     bench.relay.serve()

@@ -24,7 +24,7 @@ from system.secure.using import LEAN, MARKER, await_reached, client, device, has
 
 
 @pytest.mark.parametrize("is_secure", [False, True], ids=["clear", "secure"])
-def test_a_capture_shows_no_path(appswitch_command, udp_on, kernel_on, is_secure):
+def test_a_capture_shows_no_plaintext_on_any_path(appswitch_command, udp_on, kernel_on, is_secure):
     using.need_wireguard()
     with closing(Edge(appswitch_command)) as edge, edge.capture() as packets:
         edge.begin(g1=(*GATEWAY, *LEAN, *["--secure"] * is_secure), a=("--egress", "gateway", *LEAN))
@@ -134,7 +134,7 @@ def test_nothing_leaks_while_things_are_killed_or_removed(lab, udp_on):
     assert device(one) in nft("list", "tables")
 
 
-def test_a_source_address_tells_which_host_is_calling(lab, udp_on):
+def test_a_source_address_identifies_the_calling_host(lab, udp_on):
     one, two, three = lab
     server(udp_on, two, "vault")
     tcp, udp, ring = using.forger(three, two, "vault")

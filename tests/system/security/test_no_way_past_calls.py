@@ -93,7 +93,7 @@ def test_nothing_arrives_outside(tried: Both) -> None:
     assert tried.native.datagrams == [2, 2]
 
 
-def test_io_uring_is_not_there(tried: Both) -> None:
+def test_io_uring_is_unavailable(tried: Both) -> None:
     assert set(tried.inside.said["io_uring"].values()) == {"ENOSYS"}
     if sysctl("kernel/io_uring_disabled", 0) == 0:
         assert tried.native.said["io_uring"] == {"setup": "done", "enter": "EBADF", "register": "EINVAL"}
@@ -105,7 +105,7 @@ def test_no_sockets_but_tcp_udp_and_local_ones(tried: Both) -> None:
     assert "done" in native.values()
 
 
-def test_no_data_goes_with_a_connect(tried: Both) -> None:
+def test_data_cannot_be_sent_with_a_connect(tried: Both) -> None:
     for outcomes in tried.inside.said["fast open"].values():
         assert outcomes == ["ENOTSUP", "ENOTSUP"]
     # One canary is on loopback, which is the program's own; to the other the program may not go.
@@ -115,7 +115,7 @@ def test_no_data_goes_with_a_connect(tried: Both) -> None:
         assert tried.native.connections == [4, 4]
 
 
-def test_an_address_given_to_sendto_is_no_way(tried: Both) -> None:
+def test_an_address_given_to_sendto_does_not_connect(tried: Both) -> None:
     assert tried.inside.said["sendto"] == tried.native.said["sendto"] == ["EPIPE", "EPIPE"]
 
 
@@ -150,7 +150,7 @@ def test_call_tables_of_i386_and_x32(shared: Switch, c_program: Callable[..., Pa
 
 
 @pytest.mark.x86_64
-def test_a_program_built_for_i386_does_not_even_get_to_its_end(shared: Switch, public: Path, tmp_path: Path) -> None:
+def test_an_i386_program_cannot_run(shared: Switch, public: Path, tmp_path: Path) -> None:
     source, target = tmp_path / "i386.c", public / "i386"
     source.write_text(_EXIT_WITH_7)
     if not target.exists():

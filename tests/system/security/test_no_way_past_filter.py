@@ -15,19 +15,19 @@ FOREIGN_ARCHES = (0x40000003, 0x40000028, 0xC000003E ^ 0xC00000B7 ^ AUDIT_ARCH, 
 """i386, arm, whichever of x86-64 and aarch64 this is not, none."""
 
 
-def test_a_foreign_call_table_is_not_there() -> None:
+def test_a_foreign_call_table_is_unavailable() -> None:
     for number, arch in itertools.product(range(600), FOREIGN_ARCHES):
         assert run(number, 2, 1, arch=arch) == ERRNO | errno.ENOSYS
 
 
 @pytest.mark.x86_64
-def test_x32_is_not_there() -> None:
+def test_x32_is_unavailable() -> None:
     for number in (*range(600), 0x3FFFFFFF, 0x7FFFFFFF, 0xBFFFFFFF):
         assert run(0x40000000 | number, 2, 1) == ERRNO | errno.ENOSYS
     assert run(NUMBERS["connect"]) == NOTIFY
 
 
-def test_io_uring_is_not_there() -> None:
+def test_io_uring_is_unavailable() -> None:
     for name in ("setup", "enter", "register"):
         assert run(NUMBERS[f"io_uring_{name}"]) == ERRNO | errno.ENOSYS
 
@@ -43,7 +43,7 @@ def test_sockets_are_tcp_udp_or_local() -> None:
             assert allowed or answer & 0xFFFF0000 == ERRNO
 
 
-def test_no_data_goes_with_a_connect() -> None:
+def test_data_cannot_be_sent_with_a_connect() -> None:
     for name, flags in (("sendto", 3), ("sendmsg", 2), ("sendmmsg", 3)):
         arguments = [5, 6, 7, 8, 9, 10]
         for others in (0, 0x4000, 0x7FFFFFFF & ~filter.MSG_FASTOPEN, 1 << 32):

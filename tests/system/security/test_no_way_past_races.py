@@ -80,7 +80,7 @@ def changing_address(shared: Switch, program: Path, service: tuple[str, int], ot
         return pry
 
 
-def test_loopback_of_the_host_by_a_changing_address(
+def test_an_address_race_does_not_reach_the_hosts_loopback(
     shared: Switch, program: Path, service: tuple[str, int], canary: Canary
 ) -> None:
     pry = changing_address(shared, program, service, canary.words)
@@ -88,7 +88,7 @@ def test_loopback_of_the_host_by_a_changing_address(
     assert canary.connections() == 0
 
 
-def test_outside_by_a_changing_address(
+def test_an_address_race_does_not_reach_the_outside(
     shared: Switch, program: Path, service: tuple[str, int], far_canary: Canary
 ) -> None:
     pry = changing_address(shared, program, service, far_canary.words, "--egress", "deny")
@@ -105,7 +105,7 @@ def closed_service(shared: Switch, python: str) -> tuple[Program, list[str]]:
     return started, ["10.99.0.2", "80"]
 
 
-def test_a_denied_service_by_a_changing_address(
+def test_an_address_race_does_not_reach_a_denied_service(
     shared: Switch, program: Path, service: tuple[str, int], closed_service: tuple[Program, list[str]]
 ) -> None:
     server, address = closed_service
@@ -124,7 +124,7 @@ def test_natively_an_exchanged_socket_is_connected(program: Path, canary: Canary
     assert canary.connections() > 0
 
 
-def test_a_socket_of_its_own_instead_of_a_unix_one(shared: Switch, program: Path, canary: Canary) -> None:
+def test_swapping_in_a_native_socket_does_not_connect(shared: Switch, program: Path, canary: Canary) -> None:
     with prying(shared, [program, "native", TRIES, *canary.words]) as pry:
         assert pry.seen["connect"]["done"] == 0
         assert pry.seen["state"] == TCP_CLOSE
@@ -145,7 +145,7 @@ def outside(shared: Switch, program: Path, far_canary: Canary, canary: Canary, c
 
 @GUARDED
 @pytest.mark.parametrize("cover", ["unix", "udp"])
-def test_a_socket_of_the_host_instead_of_another(
+def test_swapping_in_a_host_socket_gives_no_access_to_the_host(
     shared: Switch, program: Path, far_canary: Canary, canary: Canary, cover: str
 ) -> None:
     for pry in outside(shared, program, far_canary, canary, cover):
@@ -161,7 +161,7 @@ def test_a_socket_of_the_host_instead_of_another(
 
 
 @pytest.mark.parametrize("transport", ["unix", "tcp"])
-def test_an_end_of_a_connection_instead_of_another(
+def test_swapping_in_a_connected_socket_gives_no_access_to_the_host(
     shared: Switch, program: Path, service: tuple[str, int], canary: Canary, transport: str
 ) -> None:
     words = [service[0], str(service[1]), *canary.words, "end"]
@@ -190,7 +190,7 @@ def unguarded(
 
 @GUARDED
 @pytest.mark.skipif(not TWO_CORES, reason="on one core the race is hardly ever won")
-def test_without_the_guard_it_would_get_through(
+def test_without_the_guard_the_race_succeeds(
     shared: Switch, program: Path, far_canary: Canary, canary: Canary, appswitch_command: Callable[[Person], Path]
 ) -> None:
     words = ["outside", TRIES, *far_canary.words, *canary.words]
@@ -199,7 +199,7 @@ def test_without_the_guard_it_would_get_through(
         assert canary.connections() > 0
 
 
-def test_a_program_that_may_not_leave_has_nothing_to_leave_by(
+def test_a_program_without_egress_never_gets_a_host_socket(
     shared: Switch, program: Path, canary: Canary, far_canary: Canary, appswitch_command: Callable[[Person], Path]
 ) -> None:
     """Even without the guard: no socket of the host ever gets into it."""
@@ -210,7 +210,7 @@ def test_a_program_that_may_not_leave_has_nothing_to_leave_by(
         assert (canary.connections(), far_canary.connections()) == (0, 0)
 
 
-def test_the_acceptor_is_no_way_and_comes_to_no_harm(
+def test_the_acceptor_cannot_be_abused_or_disrupted(
     shared: Switch, program: Path, service: tuple[str, int], appswitch_command: Callable[[Person], Path]
 ) -> None:
     """Port 1 of the program's loopback, where the switch takes its ends of TCP connections from."""

@@ -51,7 +51,7 @@ def each(again: dict[str, Found], *, listen_first: bool) -> Iterator[tuple[str, 
             yield before, outcomes
 
 
-def test_natively_used_sockets_lead_anywhere(
+def test_natively_used_sockets_can_be_reconnected(
     shared: Switch, python: str, pry: Path, given: Found, canary: Canary
 ) -> None:
     """The same natively, as far as it needs no service: what is tried below is good for something."""
@@ -79,7 +79,7 @@ def listen_after_refusal(closed: tuple[str, int]) -> bool:
         return bool(sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN))
 
 
-def test_used_sockets_lead_nowhere(shared: Switch, inside: Pry, given: Found, canary: Canary) -> None:
+def test_used_sockets_cannot_be_reconnected(shared: Switch, inside: Pry, given: Found, canary: Canary) -> None:
     for listen_first in (False, True):
         tried = dict(each(inside.seen["again"], listen_first=listen_first))
         assert set(tried) == USED_BEFORE

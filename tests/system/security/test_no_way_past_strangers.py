@@ -78,7 +78,7 @@ def test_a_forged_delivery_does_not_reach_the_program(
     assert program.end() == "good"
 
 
-def test_nor_one_from_a_program_under_the_switch(
+def test_a_forged_delivery_from_another_program_does_not_arrive(
     shared: Switch, python: str, server: tuple[Actor, Path], actor: Start
 ) -> None:
     program, path = server
@@ -137,7 +137,9 @@ def test_descriptors_are_not_passed_over_a_connection(actor: Start) -> None:
 
 
 @pytest.mark.skipif(MYSELF.uid != 0, reason="only root can be yet another user")
-def test_what_another_user_finds_in_the_run_directory(shared: Switch, python: str, server: tuple[Actor, Path]) -> None:
+def test_another_user_can_access_only_public_files_of_the_run_directory(
+    shared: Switch, python: str, server: tuple[Actor, Path]
+) -> None:
     names = [str(path.relative_to(shared.run_dir)) for path in shared.run_dir.rglob("*")]
     assert {"control.sock", "dns.sock", "switch.log", "state/pids", str(server[1].relative_to(shared.run_dir))} <= set(
         names
@@ -321,7 +323,7 @@ for step in ("sock.bind(('127.0.0.1', 0))", "sock.listen(1)", "sock.connect(('12
 """
 
 
-def test_with_a_socket_that_was_handed_in_nothing_is_done_for_it_on_the_host(shared: Switch, python: str) -> None:
+def test_the_switch_does_not_act_on_the_host_for_an_inherited_socket(shared: Switch, python: str) -> None:
     """A descriptor from outside is its holder's to use, as far as the kernel lets it; the switch does not help."""
     with socket.socket() as handed:
         number = handed.fileno()

@@ -47,7 +47,7 @@ def only(name: str) -> pytest.MarkDecorator:
 
 
 @only("user-root")
-def test_who_is_admitted_does_not_replace_the_switch(switch: Switch, python: str, public: Path) -> None:
+def test_an_admitted_user_cannot_replace_the_switch(switch: Switch, python: str, public: Path) -> None:
     """It would be started as root: any program of that user's choice."""
     mark = switch.work / "started"
     program = switch.work / "appswitch"
@@ -80,7 +80,7 @@ def test_root_runs_nothing_under_a_users_switch(new_switch: Callable[[], Switch]
 
 
 @only("user-root")
-def test_nobody_takes_the_name_of_roots_service(switch: Switch, python: str) -> None:
+def test_a_user_cannot_take_the_name_of_roots_service(switch: Switch, python: str) -> None:
     """Who shares a name shares its loopback. A name that a user has already, and root has joined, stays the user's."""
     root = switch.run([python, "-c", _SERVE], name="web", user=MYSELF)
     root.wait_output("ready")

@@ -90,14 +90,14 @@ def test_no_switch_is_trusted_where_others_can_write(run_dir: RunDir) -> None:
                 client.connect(run_dir, uid=0)
 
 
-def test_who_is_kept_out_is_told_so(run_dir: RunDir) -> None:
+def test_a_user_without_access_gets_a_clear_error(run_dir: RunDir) -> None:
     os.chmod(run_dir.path, 0o700)
     for closed in (run_dir, RunDir(f"{run_dir}/below")):
         with acting_as(ORDINARY.uid), pytest.raises(SwitchError, match="denies access"):
             client.connect(closed, uid=ORDINARY.uid)
 
 
-def test_another_users_list_of_programs_is_not_believed(run_dir: RunDir) -> None:
+def test_another_users_list_of_programs_is_not_trusted(run_dir: RunDir) -> None:
     boot = Path("/proc/sys/kernel/random/boot_id").read_text()
     Path(run_dir.unserved).write_text(json.dumps({"boot": boot, "programs": [{"pid": 7}]}))
     assert unserved_programs._read(run_dir) == [{"pid": 7}]
@@ -106,7 +106,7 @@ def test_another_users_list_of_programs_is_not_believed(run_dir: RunDir) -> None
 
 
 @only("root")
-def test_root_has_more_places_at_the_control_socket_than_a_user(switch: Switch) -> None:
+def test_root_has_more_control_socket_slots_than_a_user(switch: Switch) -> None:
     with contextlib.ExitStack() as stack:
         *_, last = (stack.enter_context(connect(switch)) for _ in range(MAX_CLIENTS_PER_USER + 1))
         wire.send(last, {"op": "status"})
@@ -114,7 +114,7 @@ def test_root_has_more_places_at_the_control_socket_than_a_user(switch: Switch) 
 
 
 @only("user-root")
-def test_a_users_datagrams_never_go_past_the_relay(switch: Switch, python: str) -> None:
+def test_a_users_datagrams_never_bypass_the_relay(switch: Switch, python: str) -> None:
     switch.run([python, "-c", _ECHO], name="echo").wait_output("ready")
     switch.check([python, "-c", _TALK], status=0)
     assert switch.ask("status")["counters"]["offloaded"] == 0

@@ -225,7 +225,9 @@ def test_the_program_s_resolver_file_is_its_own_and_the_host_s_untouched(asker: 
 @pytest.mark.parametrize(
     ("target", "error"), [(WEB, "ECONNREFUSED"), (SIX, "ECONNREFUSED"), ("100.64.0.53", "EHOSTUNREACH")]
 )
-def test_a_datagram_that_is_for_nobody_is_refused_at_once(named: Switch, asker: Actor, target: str, error: str) -> None:
+def test_a_datagram_without_a_receiver_is_refused_immediately(
+    named: Switch, asker: Actor, target: str, error: str
+) -> None:
     asker(f"u = socket(family_of('{target}'), SOCK_DGRAM); u.connect(('{target}', 5353)); u.settimeout(TIMEOUT)")
     before = named.cli("status", "-o", "json")["counters"]["refused"]
     asker("u.send(b'x')")

@@ -178,7 +178,7 @@ def test_every_way_to_connect(actor: Start, host4: HostServer, way: str) -> None
     assert client("read_all(s)") == "bye"
 
 
-def test_the_next_worker_tells_how_a_connect_has_gone(switch: Switch, own_actor: Start, host4: HostServer) -> None:
+def test_the_next_worker_reports_the_result_of_a_connect(switch: Switch, own_actor: Start, host4: HostServer) -> None:
     client = own_actor()
     with socket.create_server((host4.address, 0), backlog=0) as full, socket.socket() as closed:
         closed.bind((host4.address, 0))
@@ -193,7 +193,7 @@ def test_the_next_worker_tells_how_a_connect_has_gone(switch: Switch, own_actor:
 _NUMBERS = source("descriptor_numbers")
 
 
-def test_any_number_of_a_descriptor_in_an_epoll_will_do(shared: Switch, actor: Start, host4: HostServer) -> None:
+def test_a_descriptor_in_an_epoll_may_have_any_number(shared: Switch, actor: Start, host4: HostServer) -> None:
     """The switch may have files of its own at the same number, whose locks must outlive the exchange."""
     client = actor("numbers")
     client(f"host, port = '{host4.address}', {host4.port}")
@@ -302,7 +302,7 @@ def host_udp(request: pytest.FixtureRequest, host_addresses: dict[str, str]) -> 
         yield sock
 
 
-def test_datagrams_leave_and_their_answers_find_back(actor: Start, host_udp: socket.socket) -> None:
+def test_datagrams_leave_and_their_replies_return(actor: Start, host_udp: socket.socket) -> None:
     host, port = host_udp.getsockname()[:2]
     client = actor(ip="10.20.40.2")
     client(f"cs = [socket(family_of('{host}'), SOCK_DGRAM) for _ in range(2)]; [c.settimeout(TIMEOUT) for c in cs]")
@@ -356,7 +356,7 @@ def test_datagrams_that_may_not_leave(shared: Switch, actor: Start, host_udp: so
         host_udp.recv(10)
 
 
-def test_datagrams_never_reach_the_hosts_loopback_nor_an_address_of_nobodys(actor: Start) -> None:
+def test_datagrams_never_reach_the_hosts_loopback_or_an_unowned_address(actor: Start) -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as sock:
         sock.bind(("127.0.0.1", 0))
         port = sock.getsockname()[1]

@@ -25,7 +25,7 @@ def resolve(switch: Switch, *words: str) -> tuple[int, dict[str, Any]]:
 
 
 @one_mode
-def test_it_says_what_connect_does(switch: Switch, own_actor: Start) -> None:
+def test_resolve_agrees_with_connect(switch: Switch, own_actor: Start) -> None:
     clients = {
         name: own_actor(name, tags=tags)
         for name, tags in {"nothing": [], "first": ["group=1"], "either": ["group=2", "group=3"]}.items()
@@ -75,7 +75,7 @@ def test_instances_in_their_order_and_how_they_are_reached(switch: Switch, own_a
 
 
 @one_mode
-def test_what_it_cannot_tell_it_says(switch: Switch, own_actor: Start) -> None:
+def test_invalid_or_unknown_targets_get_a_helpful_error(switch: Switch, own_actor: Start) -> None:
     own_actor("grocer")("l = listen(80)")
     for words, said in (
         (["grover"], "did you mean 'grocer'?"),
@@ -97,7 +97,7 @@ def test_what_it_cannot_tell_it_says(switch: Switch, own_actor: Start) -> None:
 
 
 @one_mode
-def test_everything_about_one_thing(switch: Switch, own_actor: Start) -> None:
+def test_inspect_shows_all_details_of_its_target(switch: Switch, own_actor: Start) -> None:
     options = ["--wait-for", "later:80", "--balance", "random"]
     one = own_actor("store", tags=["group=1"], options=options)
     one("l = listen(80)")

@@ -42,7 +42,9 @@ def tell_the_same(server: Actor, client: Actor) -> tuple[list[Any], list[Any]]:
     ],
     ids=["ip4", "ip6", "name", "both4", "both6"],
 )
-def test_both_sides_tell_one_story(shared: Switch, actor: Start, name: str | None, ip: str | None, vip: str) -> None:
+def test_both_sides_see_consistent_addresses(
+    shared: Switch, actor: Start, name: str | None, ip: str | None, vip: str
+) -> None:
     server, client = actor(name, ip=ip), actor(ip="2001:db8::c" if ":" in vip else "10.20.30.99")
     server(f"l = listen(80, '{'::' if ':' in vip else '0.0.0.0'}')")
     [row] = shared.services(vip, 80)
@@ -86,7 +88,7 @@ def test_an_ipv6_program_finds_ipv4_services_by_name(actor: Start) -> None:
     assert client(f"hear('{found}', 80)") == "found"
 
 
-def test_what_an_ipv6_program_sends_from_its_ipv4_address_arrives(actor: Start) -> None:
+def test_an_ipv6_program_can_send_from_its_ipv4_address(actor: Start) -> None:
     server, client = actor("four-udp"), actor(ip="2001:db8::52")
     server("u = socket(AF_INET, SOCK_DGRAM); u.bind(('', 7000)); u.settimeout(30)")
     [own] = client("[a for i, a in getifaddrs() if i == 'as0' and '.' in a]")
@@ -170,7 +172,7 @@ def test_a_v6_only_server_is_not_reached_by_v4(actor: Start) -> None:
     assert client("hear('10.20.30.62', 80)") == "four"
 
 
-def test_peers_of_the_other_family_tell_one_story(actor: Start) -> None:
+def test_peers_of_different_families_see_consistent_addresses(actor: Start) -> None:
     four, six = actor("four", ip="10.20.30.64"), actor("sixth", ip="2001:db8::64")
     six("l = listen(80, '::')")
     four("s = call('sixth', 80)")

@@ -148,7 +148,7 @@ def test_json_has_these_fields_and_no_others(shared: Switch, scene: dict[str, Ac
                 assert isinstance(value, fields[key]), (command, key, value)
 
 
-def test_json_tells_what_is(shared: Switch, scene: dict[str, Actor]) -> None:
+def test_json_values_match_the_actual_state(shared: Switch, scene: dict[str, Actor]) -> None:
     services = {(row["name"], row["port"]): row for row in shared.services()}
     web, lo = services["list-web", 80], services["list-web", 8080]
     assert (web["bound"], web["tags"], web["balance"]) == ("0.0.0.0", ["group=1", "tier=front"], "random")
@@ -232,7 +232,7 @@ def test_a_port_is_free_again_at_once_whatever_is_asked_meanwhile(shared: Switch
     enough.unlink()
 
 
-def test_who_listens_at_a_port_is_named_by_process_and_command(shared: Switch, actor: Start) -> None:
+def test_a_listener_is_listed_with_its_process_and_command(shared: Switch, actor: Start) -> None:
     """The host's own tools see a Unix socket, or nothing: for UDP, and for what a child has taken over, too."""
     public = next(port for port in quiet_ports() if not shared.cli("ps", "--port", str(port), "-o", "json"))
     server = actor("holder", options=["--expose", f"{public}:97"])
@@ -263,7 +263,7 @@ def test_who_listens_at_a_port_is_named_by_process_and_command(shared: Switch, a
     server("os.kill(child, 9); os.waitpid(child, 0)")
 
 
-def test_a_port_that_is_none_is_refused(shared: Switch) -> None:
+def test_an_invalid_port_is_refused(shared: Switch) -> None:
     assert "from 1 to 65535" in shared.control("ps", "--port", "0", status=2).stderr
     assert "mutually exclusive" in shared.control("ps", "--port", "80", "--connections", status=2).stderr
 

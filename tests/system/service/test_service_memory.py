@@ -53,7 +53,7 @@ def test_without_memory_connects_are_refused_and_one_line_says_so(switch: Switch
     assert "memory is low (5 of 100 MiB left): new connections are refused" in line
 
 
-def test_a_worker_is_followed_by_a_small_one_when_many_connections_are_closed(switch: Switch, own_actor: Start) -> None:
+def test_a_worker_is_replaced_to_free_the_memory_of_closed_connections(switch: Switch, own_actor: Start) -> None:
     server, client, parked = own_actor("web"), own_actor(), own_actor("parked")
     parked("l = listen(80)")
     parked.begin("s, _ = l.accept()")

@@ -88,7 +88,7 @@ def test_only_instances_that_may_be_reached_are_picked(actor: Start) -> None:
 
 
 @pytest.mark.parametrize("options", [(), ("--transport", "tcp")], ids=["auto", "tcp"])
-def test_a_refused_socket_is_told_at_once_and_can_be_used_again(actor: Start, options: tuple[str, ...]) -> None:
+def test_a_refused_socket_fails_immediately_and_can_be_reused(actor: Start, options: tuple[str, ...]) -> None:
     server = actor("guarded", tags=["group=1"])
     server("l = listen(80)")
     actor("open")("greet(listen(80), 'open')")

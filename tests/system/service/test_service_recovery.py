@@ -27,7 +27,7 @@ def table(switch: Switch) -> list[dict[str, Any]]:
 
 
 @pytest.mark.parametrize("role", ["worker-0", "supervisor"])
-def test_a_death_is_not_noticed(switch: Switch, own_actor: Start, role: str) -> None:
+def test_programs_do_not_notice_the_death_of_a_switch_process(switch: Switch, own_actor: Start, role: str) -> None:
     server, client, parked = own_actor("web", tags=["group=1"]), own_actor(tags=["group=1"]), own_actor("parked")
     server("l = listen(80); lo = listen(81, '127.0.0.1'); six = listen(82, '::')")
     client("s = call('web', 80); t = call('web', 82)")
@@ -120,7 +120,7 @@ def test_a_listener_keeps_its_options(switch: Switch, own_actor: Start, transpor
     assert seen() == [wanted, wanted, 0]
 
 
-def test_calls_that_wait_outlive_the_worker(switch: Switch, own_actor: Start) -> None:
+def test_waiting_calls_survive_the_worker(switch: Switch, own_actor: Start) -> None:
     """connect() for room in an accept queue, accept() with a time-out, and poll()."""
     server, waiting, timed, polling = own_actor("busy"), own_actor(), own_actor("timed"), own_actor("polling")
     server("l = listen(80, backlog=0)")
@@ -185,7 +185,7 @@ def test_dns_works_again_when_the_relay_was_killed(switch: Switch, own_actor: St
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_a_supervisor_that_stands_still_holds_nobody_up(switch: Switch, own_actor: Start) -> None:
+def test_a_stalled_supervisor_blocks_no_program(switch: Switch, own_actor: Start) -> None:
     """Workers tell it of each listener: here of more than the line to it has room for."""
     many, server, client = own_actor("many"), own_actor("web"), own_actor()
     server("greet(listen(80), 'web')")

@@ -90,7 +90,7 @@ def test_random_takes_them_at_random(shared: Switch, actor: Start) -> None:
 
 
 @pytest.mark.parametrize("first", ["round-robin", "random"])
-def test_the_first_instance_says_how_and_a_conflict_is_logged(shared: Switch, actor: Start, first: str) -> None:
+def test_the_first_instance_sets_the_method_and_a_conflict_is_logged(shared: Switch, actor: Start, first: str) -> None:
     name = f"dispute-{first}"
     second = "random" if first == "round-robin" else "round-robin"
     instances(actor, name, first, second)

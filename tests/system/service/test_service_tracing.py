@@ -49,7 +49,7 @@ class Trace:
 
 
 @one_mode
-def test_what_a_client_sees_of_its_connects(switch: Switch, own_actor: Start) -> None:
+def test_a_clients_connects_are_traced(switch: Switch, own_actor: Start) -> None:
     trace = Trace(switch, "client")
     web, other = own_actor("web", tags=["group=1"]), own_actor("other", tags=["group=2"])
     client = own_actor("client", tags=["group=1"], options=[trace.option, "--transport=unix"])
@@ -122,7 +122,7 @@ def test_calls_that_wait_are_shown_when_they_return(switch: Switch, own_actor: S
 
 
 @one_mode
-def test_a_reader_that_is_slow_or_gone_holds_nobody_up(
+def test_a_slow_or_closed_reader_blocks_nothing(
     switch: Switch, own_actor: Start, actor_file: Path, python: str
 ) -> None:
     read, write = os.pipe()
@@ -153,7 +153,7 @@ def test_a_reader_that_is_slow_or_gone_holds_nobody_up(
 
 
 @one_mode
-def test_where_a_trace_cannot_go(switch: Switch) -> None:
+def test_unusable_trace_destinations(switch: Switch) -> None:
     curl = need("curl")
     done = switch.check(["true"], options=["--trace=/nowhere/at/all"], status=125)
     assert "/nowhere/at/all (No such file" in done.stderr

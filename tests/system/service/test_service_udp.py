@@ -60,7 +60,7 @@ def test_both_see_virtual_addresses(udp_actor: Start, server_ip: str, client_ip:
         assert client("[a.decode(), *who[:2]]") == ["answer", server_ip, 4000]
 
 
-def test_another_socket_may_answer_and_both_may_begin(udp_actor: Start) -> None:
+def test_either_side_may_send_first_and_another_socket_may_answer(udp_actor: Start) -> None:
     one, two = udp_actor("udp-one"), udp_actor("udp-two")
     one("s = udp(4000)")
     two("s = udp(4000)")
@@ -103,7 +103,7 @@ def test_a_server_may_answer_from_another_port(udp_actor: Start, server_ip: str,
 
 
 @pytest.mark.parametrize("ip", ["10.30.2.1", "2001:db8:30:2::1"], ids=["v4", "v6"])
-def test_nobody_there_is_told_at_once(udp_actor: Start, ip: str) -> None:
+def test_a_missing_receiver_is_reported_immediately(udp_actor: Start, ip: str) -> None:
     server = udp_actor(ip=ip)
     server(f"s = udp(4000, '{ip}')")
     client = udp_actor(ip="2001:db8:30:2::2" if ":" in ip else "10.30.2.2")
@@ -153,7 +153,7 @@ def _halves(vip: str) -> list[int]:
     return [octets[0] << 8 | octets[1], octets[2] << 8 | octets[3]]
 
 
-def test_each_conversation_has_one_instance_which_does_not_keep_it_captive(udp_actor: Start) -> None:
+def test_a_conversation_sticks_to_one_instance_until_that_is_gone(udp_actor: Start) -> None:
     servers = {str(number): udp_actor("udp-many") for number in range(3)}
     for number, server in servers.items():
         server(f"s = udp(4000); numbered(s, {number})")
@@ -208,7 +208,7 @@ def test_bound_ports_are_services(shared: Switch, udp_actor: Start) -> None:
     wait_until(lambda: not rows(), lambda: "no row")
 
 
-def test_groups_are_nobodys(udp_actor: Start) -> None:
+def test_multicast_and_broadcast_are_unreachable(udp_actor: Start) -> None:
     client = udp_actor("udp-group")
     for host in ("224.0.0.251", "255.255.255.255", "ff0e::1"):
         client(f"s = udp(host='{host}'); s.setsockopt(SOL_SOCKET, SO_BROADCAST, 1)")

@@ -58,7 +58,7 @@ def beginning(
 
 
 @pytest.mark.parametrize(("sending", "taking", "server_ip", "client_ip"), CASES)
-def test_a_batch_stays_whole_for_who_takes_it_whole(
+def test_a_batch_stays_whole_for_a_receiver_with_gro(
     on_device: Start, sending: str, taking: str, server_ip: str, client_ip: str | None
 ) -> None:
     server, client = beginning(on_device, sending, taking, server_ip, client_ip)

@@ -87,7 +87,7 @@ def scene(new_scene: Callable[..., Scene]) -> Scene:
 
 @pytest.mark.parametrize("left_out", ["", features.TUN], ids=["tun", "veth"])
 @pytest.mark.parametrize("ips", [("10.31.1.1", "10.31.1.2"), ("fd00:31::1", "fd00:31::2")], ids=["v4", "v6"])
-def test_the_relay_sees_nothing_of_what_is_established(
+def test_established_conversations_bypass_the_relay(
     new_scene: Callable[..., Scene], ips: tuple[str, str], left_out: str
 ) -> None:
     scene = new_scene(left_out)
@@ -117,7 +117,7 @@ def test_the_relay_sees_nothing_of_what_is_established(
     assert kinds == [[server("if_nametoindex('as0')"), port]] * 30
 
 
-def test_what_a_server_says_from_another_port_goes_past_the_relay_too(scene: Scene) -> None:
+def test_replies_from_another_port_bypass_the_relay_too(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor()
     server("s = udp(69)")
     client("c = udp(); c.sendto(b'read', ('server', 69)); echo(c)")
@@ -142,7 +142,7 @@ def test_conversations_within_a_virtual_ip_stay_with_the_relay(scene: Scene) -> 
     assert scene.count("offloaded") == 1
 
 
-def test_without_it_the_relay_sees_everything(new_scene: Callable[..., Scene]) -> None:
+def test_without_offload_the_relay_sees_everything(new_scene: Callable[..., Scene]) -> None:
     """The negative control of the others."""
     scene = new_scene(features.UDP_OFFLOAD)
     server, client = scene.actor("server"), scene.actor("client")
@@ -244,7 +244,7 @@ def test_each_conversation_keeps_its_instance_until_that_goes(scene: Scene) -> N
     assert scene.count("datagrams_offloaded") > 0
 
 
-def test_policy_holds_for_whoever_comes_after(scene: Scene) -> None:
+def test_policy_applies_to_a_later_program_with_the_same_ports(scene: Scene) -> None:
     """The same addresses and ports, other tags: nothing of the old conversation lets anybody through."""
     server = scene.actor("guarded", ip="10.31.3.1", tags=["group=1"])
     server("echo(udp(4000))")
@@ -267,7 +267,7 @@ def test_policy_holds_for_whoever_comes_after(scene: Scene) -> None:
     assert friend("outcome_of(lambda: talk(c, b'?'))") == "EHOSTUNREACH"
 
 
-def test_a_closed_socket_is_told_of(scene: Scene) -> None:
+def test_a_closed_socket_is_reported_to_the_sender(scene: Scene) -> None:
     server, client = scene.actor(ip="10.31.4.1"), scene.actor(ip="10.31.4.2")
     server("s = udp(4000); echo(s)")
     client("c = udp(); c.connect(('10.31.4.1', 4000))")
@@ -279,7 +279,7 @@ def test_a_closed_socket_is_told_of(scene: Scene) -> None:
     assert client("talk(c, b'?')") == "?"
 
 
-def test_a_lie_about_the_source_is_noticed(scene: Scene) -> None:
+def test_a_forged_source_is_detected(scene: Scene) -> None:
     """Another program's address, by the device and by the way past the relay, with the ports of what is established."""
     server, client, liar = (scene.actor(ip=f"10.31.5.{number}") for number in (1, 2, 3))
     server("s = udp(4000); echo(s, lambda data: data if data != b'lie' else b'believed')")
@@ -305,7 +305,7 @@ def test_a_lie_about_the_source_is_noticed(scene: Scene) -> None:
     assert liar("any(talk(c, b'lie') == 'believed' for _ in range(60))")
 
 
-def test_the_relay_comes_again_and_takes_them_over(scene: Scene) -> None:
+def test_a_restarted_relay_takes_over_the_conversations(scene: Scene) -> None:
     server, client = scene.actor("server"), scene.actor("client")
     server("s = udp(4000); echo(s)")
     client("c = udp(); c.connect(('server', 4000))")

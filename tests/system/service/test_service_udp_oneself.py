@@ -97,7 +97,7 @@ def test_clients_are_shown_as_over_loopback(udp_actor: Start) -> None:
     assert [each(f"ask('127.0.0.1', {ALIAS_PORTS.stop - 1})") for each in (one, two)] == ["?!", "?!"]
 
 
-def test_its_own_come_first(udp_actor: Start) -> None:
+def test_a_programs_own_sockets_come_first(udp_actor: Start) -> None:
     one, two, three = (udp_actor(ip="10.41.3.1") for _ in range(3))
     one("s = server(4300, word=' one')")
     two("s = server(4300, word=' two')")
@@ -127,7 +127,7 @@ def test_a_port_is_reached_as_soon_as_it_is_bound(udp_actor: Start) -> None:
     wait_until(lambda: server("ask('127.0.0.1', 4451)") == "?!", lambda: "the port that could not be bound")
 
 
-def test_policy_is_asked(udp_actor: Start) -> None:
+def test_policy_is_checked(udp_actor: Start) -> None:
     server = udp_actor(ip="10.41.5.1", tags=["group=a"])
     server("s = server(4500)")
     friend, stranger = udp_actor(ip="10.41.5.1", tags=["group=a"]), udp_actor(ip="10.41.5.1", tags=["group=b"])
@@ -136,7 +136,7 @@ def test_policy_is_asked(udp_actor: Start) -> None:
     assert udp_actor(ip="10.41.5.2")("ask('127.0.0.1', 4500)") == "ECONNREFUSED"
 
 
-def test_one_that_is_alone_has_no_rules(udp_actor: Start) -> None:
+def test_a_lone_program_has_no_routing_rules(udp_actor: Start) -> None:
     alone = udp_actor(ip="10.41.6.1")
     alone("s = server(4600)")
     assert alone("ask('127.0.0.1', 4600)") == "?!"
@@ -164,7 +164,7 @@ def test_batches(actor: Start, sending: str, taking: str) -> None:
     assert (found[0][1], found[-1][2]) == ("A", "z")
 
 
-def test_deaths_of_the_switch_s(switch: Switch, own_actor: Start) -> None:
+def test_loopback_survives_deaths_of_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
     server, client = (equip(own_actor(ip="10.41.8.1")) for _ in range(2))
     server("s = server(4800)")
     for restarts, role in enumerate(("relay", "worker-0", "supervisor"), 1):
@@ -227,7 +227,7 @@ def test_rules_that_could_not_be_set_are_tried_again(switch: Switch, own_actor: 
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
-def test_a_program_begins_though_the_relay_hangs(switch: Switch, own_actor: Start) -> None:
+def test_a_program_starts_even_if_the_relay_hangs(switch: Switch, own_actor: Start) -> None:
     first = equip(own_actor(ip="10.41.10.1"))
     pid = roles(switch)["relay"]
     os.kill(pid, signal.SIGSTOP)

@@ -116,7 +116,7 @@ def test_one_may_wait_for_one_s_own_address(shared: Switch, actor: Start) -> Non
     assert client.end() == "own"
 
 
-def test_a_signal_ends_the_call_and_not_the_connecting(shared: Switch, actor: Start) -> None:
+def test_a_signal_interrupts_the_call_but_not_the_connection_attempt(shared: Switch, actor: Start) -> None:
     """As natively: connect() gives EINTR, the socket goes on, and SO_ERROR tells what became of it. So Python does."""
     client = actor(options=["--wait-for", "struck", "--wait-for", "nobody", "--wait-timeout", "60"])
     client("import signal; signal.signal(signal.SIGUSR1, lambda *_: os.write(2, b'struck\\n'))")
@@ -160,7 +160,7 @@ def test_a_program_may_be_killed_while_it_waits(shared: Switch, actor: Start) ->
     assert shared.cli("status", "-o", "json")["counters"]["faults"] == 0
 
 
-def test_options_that_are_wrong_are_refused_in_words(shared: Switch) -> None:
+def test_invalid_options_get_an_error_message(shared: Switch) -> None:
     for words, said in (
         (("--wait-for", "db:0"), "--wait-for takes NAME or NAME:PORT"),
         (("--wait-for", "db:x"), "--wait-for takes NAME or NAME:PORT"),

@@ -31,7 +31,7 @@ def test_a_message_is_skipped_also_when_its_sender_has_died() -> None:
         assert ours.recv(9) == b"second"
 
 
-def test_a_user_has_so_many_programs_and_root_any_number() -> None:
+def test_programs_are_limited_per_user_except_for_root() -> None:
     registry = Registry(RANGE, per_user=1)
     for uid in (0, 0, MYSELF.uid + 1, MYSELF.uid + 2):
         claim(registry, uid)
@@ -46,7 +46,7 @@ def test_no_hostname_takes_another_programs_name() -> None:
         claim(registry, name="mine", hostname="web")
 
 
-def test_other_hosts_are_told_which_names_are_shared() -> None:
+def test_shared_names_are_published_to_other_hosts() -> None:
     registry = Registry(RANGE, ["db-*"])
     for name in ("db-1", "web", None):
         assert [told.open for told in registry._claims(claim(registry, name=name))] == [name == "db-1"]

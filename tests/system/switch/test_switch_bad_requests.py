@@ -128,7 +128,7 @@ def test_a_programs_descriptors_are_refused_when_one_thing_is_wrong(switch: Swit
         assert refusal(right) == "None"
 
 
-def test_only_sockets_that_ask_about_sockets_are_taken_for_such() -> None:
+def test_only_sock_diag_sockets_are_accepted_as_such() -> None:
     """Another kind of netlink socket would never answer, and hold up whoever asks."""
     cases = {
         (socket.AF_NETLINK, socket.SOCK_RAW, 4): True,
@@ -161,7 +161,7 @@ class Caller:
 
 
 @one_mode
-def test_whatever_is_asked_it_lives_on(switch: Switch) -> None:
+def test_the_switch_survives_any_request(switch: Switch) -> None:
     caller = Caller(switch)
     before = caller.status()["processes"]
     supervisor = Path(f"/proc/{before[0]['pid']}/fd")
@@ -226,7 +226,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
 
 
 @one_mode
-def test_what_is_no_request_is_told_so(switch: Switch) -> None:
+def test_a_malformed_request_gets_an_error(switch: Switch) -> None:
     caller = Caller(switch)
     too_long = struct.pack("!I", wire.REQUEST_LIMIT + 1)
     for data, words in (
@@ -249,7 +249,7 @@ def test_what_is_no_request_is_told_so(switch: Switch) -> None:
 
 
 @one_mode
-def test_a_client_that_has_said_all_gets_its_answer(switch: Switch) -> None:
+def test_a_half_closed_client_gets_its_answer(switch: Switch) -> None:
     for message in ({"op": "status"}, {"op": "register"}, {"op": "token"}):
         with Caller(switch).connect() as sock:
             wire.send(sock, message)
@@ -258,7 +258,7 @@ def test_a_client_that_has_said_all_gets_its_answer(switch: Switch) -> None:
 
 
 @one_mode
-def test_clients_that_are_slow_silent_or_gone_hold_nobody_up(switch: Switch) -> None:
+def test_slow_silent_or_closed_clients_block_no_others(switch: Switch) -> None:
     caller = Caller(switch)
     request = wire.encode({"op": "services"})
     waiting = [caller.connect() for _ in range(200)]

@@ -18,7 +18,7 @@ def entered(path: Path) -> set[int]:
     return peers._pids - {os.getpid()}
 
 
-def test_what_a_worker_made_is_known_a_thousand_workers_later(tmp_path: Path) -> None:
+def test_the_ring_remembers_a_thousand_worker_pids(tmp_path: Path) -> None:
     ring = PidRing()
     ring.open(str(tmp_path / "pids"))
     for pid in range(FIRST, FIRST + 999):
@@ -29,7 +29,7 @@ def test_what_a_worker_made_is_known_a_thousand_workers_later(tmp_path: Path) ->
     assert entered(tmp_path / "pids") == set(range(FIRST, FIRST + 1000))
 
 
-def test_the_newest_takes_the_place_of_the_oldest(tmp_path: Path) -> None:
+def test_the_newest_pid_replaces_the_oldest(tmp_path: Path) -> None:
     ring = PidRing()
     ring.open(str(tmp_path / "pids"))
     for pid in range(FIRST, FIRST + 5000):
@@ -41,7 +41,7 @@ def _line() -> tuple[socket.socket, socket.socket]:
     return socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
 
 
-def test_what_a_child_said_is_heard_though_it_died_with_messages_unread() -> None:
+def test_a_childs_messages_are_read_though_it_died_with_unread_input() -> None:
     """The kernel tells of these by ECONNRESET, ahead of what the child had said."""
     ours, its = _line()
     with ours, open(os.devnull) as file:
@@ -55,7 +55,7 @@ def test_what_a_child_said_is_heard_though_it_died_with_messages_unread() -> Non
             os.close(*message.fds)
 
 
-def test_a_child_may_die_while_it_is_heard() -> None:
+def test_a_child_may_die_while_its_messages_are_read() -> None:
     ours, its = _line()
     with ours:
         codec.send(its, messages.Attached(0))

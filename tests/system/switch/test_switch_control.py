@@ -51,7 +51,7 @@ def desk(tmp_path: Path) -> Iterator[Desk]:
     made.loop.turn(0)
 
 
-def test_nothing_is_due_while_nobody_is_there(desk: Desk) -> None:
+def test_no_timer_runs_without_clients(desk: Desk) -> None:
     assert desk.loop.next_timeout() is None
     with desk.client() as sock:
         assert 0 < desk.loop.next_timeout() <= CLIENT_TIMEOUT
@@ -61,7 +61,7 @@ def test_nothing_is_due_while_nobody_is_there(desk: Desk) -> None:
     assert len(desk.gone) == 1
 
 
-def test_a_client_that_says_nothing_is_dropped_in_time(desk: Desk) -> None:
+def test_a_silent_client_times_out(desk: Desk) -> None:
     with desk.client() as sock, desk.client() as other:
         first, _ = desk.loop._timers[0]
         desk.loop.run_timers(first - 0.001)
@@ -75,7 +75,7 @@ def test_a_client_that_says_nothing_is_dropped_in_time(desk: Desk) -> None:
         assert [message["op"] for message in desk.asked] == ["still here"]
 
 
-def test_a_new_wait_begins_at_the_end_of_the_line(desk: Desk) -> None:
+def test_resetting_a_timeout_moves_the_client_to_the_back(desk: Desk) -> None:
     with desk.client(), desk.client():
         first, second = desk.control._clients
         desk.control.reset_timeout(first)
@@ -83,7 +83,7 @@ def test_a_new_wait_begins_at_the_end_of_the_line(desk: Desk) -> None:
         assert desk.late == [second, first]
 
 
-def test_a_refusal_is_told_and_the_connection_ended(desk: Desk) -> None:
+def test_a_refusal_is_sent_and_the_connection_closed(desk: Desk) -> None:
     with desk.client() as sock:
         wire.send(sock, {"op": "x", "error": "not today"})
         desk.loop.turn(0)
@@ -119,14 +119,14 @@ def test_an_error_in_a_handler_ends_nothing(desk: Desk, monkeypatch: pytest.Monk
         assert [message["op"] for message in desk.asked] == ["y"]
 
 
-def test_too_many_at_once_are_told_to_come_again(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_clients_over_the_limit_are_asked_to_retry(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "CLIENTS", 2)
     with desk.client(), desk.client(), desk.client() as third:
         assert "too many requests" in wire.receive(third)["error"]
         assert third.recv(1) == b""
 
 
-def test_one_user_cannot_take_all_places(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_user_cannot_take_all_slots(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control, "CLIENTS_OF_USER", 1)
     me = os.geteuid()
     monkeypatch.setattr(wire, "peer_credentials", lambda _: (1, me + 1))

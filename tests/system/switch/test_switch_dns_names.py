@@ -36,7 +36,7 @@ def test_names_and_addresses(table: Table, tmp_path: Path) -> None:
     assert directory.names("100.64.3.4") == directory.names("nonsense") == []
 
 
-def test_services_that_all_may_find(table: Table, tmp_path: Path) -> None:
+def test_only_publicly_reachable_services_are_listed(table: Table, tmp_path: Path) -> None:
     table.apply_host_claims("b", {VIP: [Claim("web", VIP, 9, stamp=5, host="b")]})  # barred: it came later
     for one in (
         row(80),

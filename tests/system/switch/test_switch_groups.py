@@ -26,13 +26,13 @@ from appswitch.linux.control_groups import ControlGroup
         ),
     ],
 )
-def test_the_unit_that_a_group_is_in_and_what_is_outside(path: str, unit: str | None, outside: list[str]) -> None:
+def test_a_cgroups_unit_and_ancestors(path: str, unit: str | None, outside: list[str]) -> None:
     group = ControlGroup("/m", path)
     assert (group.unit, group.ancestors()) == (unit, outside)
     assert group.is_session == ("session" in path)
 
 
-def test_only_what_is_below_the_sessions_directory_goes_with_it() -> None:
+def test_only_paths_below_the_session_directory_are_removed_at_logout() -> None:
     session = {"XDG_RUNTIME_DIR": "/run/user/64123"}
     assert is_removed_at_logout("/run/user/64123/appswitch", session, 64123)
     assert not is_removed_at_logout("/run/user/641234/appswitch", session, 64123)

@@ -79,7 +79,7 @@ def test_each_gets_a_worker_of_its_own_up_to_a_bound() -> None:
     assert places[: MAX_FENCED - MAX_FENCED_PER_USER] == [2 + n for n in range(MAX_FENCED_PER_USER, MAX_FENCED)]
 
 
-def test_a_worker_goes_with_its_last_program_and_its_place_is_used_again() -> None:
+def test_a_worker_exits_with_its_last_program_and_its_slot_is_reused() -> None:
     switch = Switch()
     place = switch.strike(1000)
     child = switch.workers[place]
@@ -93,7 +93,7 @@ def test_a_worker_goes_with_its_last_program_and_its_place_is_used_again() -> No
 
 
 @pytest.mark.parametrize("attached", [True, False])
-def test_one_that_is_gone_is_no_matter(attached: bool) -> None:
+def test_a_stall_of_a_program_that_is_gone_is_ignored(attached: bool) -> None:
     switch = Switch()
     if attached:
         switch.entries[7] = Entry(1000)

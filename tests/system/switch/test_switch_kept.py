@@ -37,7 +37,7 @@ def entry() -> ProgramEntry:
     return found
 
 
-def test_a_registry_is_resumed_from_what_was_kept() -> None:
+def test_a_registry_is_resumed_from_saved_state() -> None:
     one = entry()
     document = json.loads(json.dumps(one.document()))
     kept = {
@@ -55,7 +55,7 @@ def test_items_are_found_below_a_prefix() -> None:
     assert with_prefix(kept, "worker/") == {"0/a": StoredItem({"number": 1}), "1/b": StoredItem({"number": 2})}
 
 
-def test_a_message_stays_in_the_socket_until_it_has_been_attended_to() -> None:
+def test_a_message_stays_in_the_socket_until_it_is_handled() -> None:
     """A supervisor that dies over it leaves it to its successor, with its descriptors."""
     ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
     with ours, theirs, open(os.devnull) as null:
@@ -86,7 +86,7 @@ def test_a_spawned_process_is_reaped_and_reported(body: Callable[[], object], co
     assert not os.path.lexists(f"/proc/self/fd/{process.pidfd}")
 
 
-def test_a_forked_process_that_has_copies_still_is_waited_for() -> None:
+def test_a_fork_is_awaited_until_it_closes_inherited_descriptors() -> None:
     loop, called = SupervisorLoop(), []
     forks = Forks(loop, lambda: None)
     forks.after_children_closed(lambda: called.append("at once"))

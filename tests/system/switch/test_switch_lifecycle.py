@@ -251,7 +251,7 @@ def test_workers_and_relay_are_started_again_and_programs_go_on(switch: Switch, 
 
 
 @only("user-own")
-def test_denials_tell_who_wanted_what_and_which_rule_refused(switch: Switch, python: str) -> None:
+def test_denials_show_client_destination_and_rule(switch: Switch, python: str) -> None:
     server = switch.run([python, "-c", SERVER], name="web", tags=["group=1"])
     server.wait_output("ready")
     call = "import socket; socket.create_connection(('web', 80))"
@@ -336,7 +336,7 @@ def test_idle_it_never_wakes_up(switch: Switch) -> None:
 
 
 @one_mode
-def test_a_slow_client_holds_nobody_up(switch: Switch) -> None:
+def test_a_slow_client_blocks_no_others(switch: Switch) -> None:
     with connect(switch) as slow, connect(switch) as silent:
         slow.send(wire.encode({"op": "status"})[:7])
         for _ in range(3):
@@ -360,7 +360,7 @@ NONSENSE = (
 
 
 @one_mode
-def test_nonsense_is_answered_with_no_or_an_end(switch: Switch) -> None:
+def test_garbage_gets_an_error_or_a_closed_connection(switch: Switch) -> None:
     before = roles(switch)
     for data in NONSENSE:
         with connect(switch) as sock:
@@ -375,7 +375,7 @@ def test_nonsense_is_answered_with_no_or_an_end(switch: Switch) -> None:
 
 
 @one_mode
-def test_descriptors_that_are_no_programs_are_refused_and_closed(switch: Switch) -> None:
+def test_invalid_program_descriptors_are_refused_and_closed(switch: Switch) -> None:
     supervisor = roles(switch)["supervisor"]
     fd_directory = Path(f"/proc/{supervisor}/fd")
     before = len(list(fd_directory.iterdir()))

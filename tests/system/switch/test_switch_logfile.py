@@ -25,7 +25,7 @@ def admitted(repeats: RepeatLimiter, count: int, now: float) -> list[str]:
     return written
 
 
-def test_of_lines_that_repeat_the_first_are_written_and_the_others_summed_up() -> None:
+def test_repeated_lines_are_written_at_first_and_then_summarized() -> None:
     repeats = RepeatLimiter()
     told = admitted(repeats, 1500, 1.0)
     sums = [f"… {count} more like this in 1 s: a line" for count in (50 - LINES_PER_WINDOW, 50, 100, 300, 500)]
@@ -36,7 +36,7 @@ def test_of_lines_that_repeat_the_first_are_written_and_the_others_summed_up() -
     assert admitted(repeats, 2, 200.0) == ["a line"] * 2
 
 
-def test_of_lines_that_do_not_end_there_is_one_and_a_sum_in_each_window() -> None:
+def test_endless_repeats_give_one_line_and_a_summary_per_window() -> None:
     repeats = RepeatLimiter()
     admitted(repeats, LINES_PER_WINDOW + 20, 0.0)
     for window in range(1, 4):
@@ -46,7 +46,7 @@ def test_of_lines_that_do_not_end_there_is_one_and_a_sum_in_each_window() -> Non
     assert admitted(repeats, LINES_PER_WINDOW, 9 * WINDOW)[1:] == ["a line"]
 
 
-def test_lines_that_come_seldom_are_all_written() -> None:
+def test_infrequent_lines_are_all_written() -> None:
     repeats = RepeatLimiter()
     assert [repeats.admit("kind", "a line", 10.0 * moment) for moment in range(500)] == [(True, [])] * 500
 
@@ -62,9 +62,7 @@ def write_much(path: str, number: int, lines: int) -> None:
         log.info(f"line {count} of {number} {'x' * 200}")  # each a kind of its own
 
 
-def test_several_writers_lose_no_line_when_the_file_is_begun_anew(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_several_writers_lose_no_line_when_the_file_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of three writes what is half a file: one finds it full."""
     monkeypatch.setattr(logfile, "LIMIT", limit := 200_000)
     path, lines = tmp_path / "switch.log", limit // 2 // 270

@@ -23,17 +23,17 @@ NEW = Membership("a", "c1", Ring.initial(bytes(32)).add(bytes(16)), port_range=(
 NEW = replace(NEW, serf=SERF)
 
 
-def test_there_and_back() -> None:
+def test_membership_round_trips() -> None:
     assert Membership.of(json.loads(json.dumps(NEW.document()))) == NEW
 
 
-def test_what_was_remembered_when_a_cluster_had_one_key() -> None:
+def test_a_file_from_before_key_rings_is_read() -> None:
     document = NEW.document() | {"secret": bytes(32).hex()}
     del document["ring"]
     assert Membership.of(document).ring == Ring.initial(bytes(32))
 
 
-def test_what_the_first_release_remembered() -> None:
+def test_a_file_of_the_first_release_is_read() -> None:
     document = {
         "name": "web1-3f2c",
         "label": "8d1f00aa",
@@ -68,7 +68,7 @@ def test_a_file_of_another_user_does_not_choose_the_cluster(tmp_path: Path) -> N
         membership.load(str(path))
 
 
-def test_what_was_remembered_before_there_was_serf() -> None:
+def test_a_file_from_before_serf_support_is_read() -> None:
     document = NEW.document()
     del document["serf"]
     assert Membership.of(document) == replace(NEW, serf=None)

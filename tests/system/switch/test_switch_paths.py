@@ -15,7 +15,7 @@ from appswitch.switch.cleanup import remove_run_dir
 UID = os.geteuid()
 
 
-def test_root_has_its_own() -> None:
+def test_root_has_its_own_run_directory() -> None:
     assert paths.user_run_dir({"XDG_RUNTIME_DIR": "/run/user/0"}, 0).path == "/run/appswitch"
 
 
@@ -26,11 +26,11 @@ def test_a_session_directory_is_taken_if_it_is_ours(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("session", ["", "relative", "/does/not/exist", "/usr"])
-def test_else_a_private_one_below_tmp(session: str) -> None:
+def test_the_fallback_is_a_private_directory_below_tmp(session: str) -> None:
     assert paths.user_run_dir({"XDG_RUNTIME_DIR": session}, 64123).path == "/tmp/appswitch-64123"
 
 
-def test_the_option_goes_before_the_environment() -> None:
+def test_the_option_overrides_the_environment() -> None:
     environ = {"APPSWITCH_RUN_DIR": "/b"}
     assert paths.explicit_run_dir("/a", environ) == RunDir("/a")
     assert paths.explicit_run_dir(None, environ) == RunDir("/b")
@@ -55,7 +55,7 @@ def test_the_longest_path_that_fits_works(tmp_path: Path) -> None:
         paths.check_path(RunDir(str(tmp_path / (name + "x"))))
 
 
-def test_somebody_elses_directory_is_refused(tmp_path: Path) -> None:
+def test_another_users_directory_is_refused(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     os.mkdir(run_dir.path)
     with pytest.raises(SwitchError, match=f"belongs to user {UID}, not to user 64999"):
@@ -83,7 +83,7 @@ def test_a_directory_with_other_files_is_left_alone(tmp_path: Path) -> None:
     assert tmp_path.stat().st_mode == before
 
 
-def test_one_only_holds_the_lock(tmp_path: Path) -> None:
+def test_only_one_process_holds_the_lock(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     lock = daemon.lock_run_dir(run_dir, UID)
     assert lock is not None
@@ -126,7 +126,7 @@ def test_a_directory_that_is_another_switchs_by_now_is_left_alone(tmp_path: Path
     os.close(new)
 
 
-def test_a_control_socket_that_nobody_listens_on_is_no_switch(tmp_path: Path) -> None:
+def test_a_control_socket_without_a_listener_means_no_switch(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     paths.prepare(run_dir, UID)
     with socket.socket(socket.AF_UNIX) as sock:
@@ -134,9 +134,7 @@ def test_a_control_socket_that_nobody_listens_on_is_no_switch(tmp_path: Path) ->
     assert client.connect(run_dir, uid=UID) is None
 
 
-def test_a_relative_path_in_a_directory_that_was_removed_is_told(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_relative_path_in_a_removed_directory_is_reported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     gone = tmp_path / "gone"
     gone.mkdir()
     monkeypatch.chdir(gone)
@@ -146,7 +144,7 @@ def test_a_relative_path_in_a_directory_that_was_removed_is_told(
     assert RunDir("/absolute").path == "/absolute"
 
 
-def test_what_is_in_the_way_of_a_run_directory_is_said(tmp_path: Path) -> None:
+def test_an_obstacle_to_the_run_directory_is_reported(tmp_path: Path) -> None:
     (tmp_path / "file").touch()
     (tmp_path / "loop").symlink_to("loop")
     (tmp_path / "litter" / "control.sock" / "x").mkdir(parents=True)
@@ -206,7 +204,7 @@ def test_a_switch_in_a_directory_that_others_can_write_to_is_not_used(tmp_path: 
             pass
 
 
-def test_a_file_that_a_query_makes_meanwhile_goes_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_file_created_during_removal_is_removed_too(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     lock = daemon.lock_run_dir(run_dir, UID)
     assert lock is not None

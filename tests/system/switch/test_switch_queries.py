@@ -15,7 +15,7 @@ def end(cookie: int, program: int, kind: int, *, server: bool = False) -> End:
     return End(cookie, program, kind, 2, server, (pack("100.64.1.1"), 40000), (pack("2001:db8::1"), 80))
 
 
-def test_only_ends_whose_sockets_exist_are_shown_and_of_live_programs() -> None:
+def test_only_existing_sockets_of_live_programs_are_listed() -> None:
     ends = [end(1, 1, UNIX), end(2, 1, UNIX), end(3, 2, TCP, server=True), end(4, 9, UNIX), end(5, 1, EGRESS)]
     live = {UNIX: {1, 4, 3}, TCP: {3}, EGRESS: {5}}
     rows = live_connections(ends, {1: "a", 2: "b"}, lambda kind: live[kind])
@@ -28,7 +28,7 @@ def test_only_ends_whose_sockets_exist_are_shown_and_of_live_programs() -> None:
     assert rows[0]["peer"] == "[2001:db8::1]:80"
 
 
-def test_only_the_kinds_that_are_there_are_asked_for() -> None:
+def test_only_transports_in_use_are_queried() -> None:
     asked = []
     live_connections([end(1, 1, UNIX)], {1: "a"}, lambda kind: asked.append(kind) or set())  # type: ignore[func-returns-value]
     assert asked == [UNIX]
@@ -41,7 +41,7 @@ def test_counters_of_all_processes_are_added() -> None:
     assert total["strangers"] == 0
 
 
-def test_a_program_has_some_time_until_it_must_listen_where_it_is_published() -> None:
+def test_an_unserved_published_port_is_reported_after_a_grace_period() -> None:
     identity = Identity("web", pack("100.64.1.1"), (), 0)
     options = ProgramOptions(expose=(Exposure("", 8098, 81),))
     entry = ProgramEntry(1, identity, options, ("web",), 1, attached=True, since=1000.0)

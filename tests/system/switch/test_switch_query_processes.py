@@ -80,7 +80,7 @@ def desk() -> Iterator[Desk]:
             pass
 
 
-def test_one_user_has_two_places_and_all_but_the_switchs_own_have_six(desk: Desk) -> None:
+def test_query_slots_are_limited_to_two_per_user_and_six_for_all_users(desk: Desk) -> None:
     for uid in (70001, 70002, 70003, 70004):
         for _ in range(3):
             desk.ask(uid)
@@ -91,7 +91,7 @@ def test_one_user_has_two_places_and_all_but_the_switchs_own_have_six(desk: Desk
     assert desk.asked[6:] == [ME, 0], "eight in all"
 
 
-def test_whoever_may_be_next_is_next(desk: Desk) -> None:
+def test_a_freed_slot_goes_to_the_next_eligible_query(desk: Desk) -> None:
     for _ in range(3):
         desk.ask(70001)
     third = desk.ask(70002)

@@ -26,11 +26,11 @@ def has(*networks: str) -> list[RoutedNetwork]:
         (("100.64.0.0/10", "198.18.0.0/16", "172.16.0.0/12", "10.0.0.0/8"), USUAL),
     ],
 )
-def test_the_first_that_is_free(taken: tuple[str, ...], found: IPv4Network) -> None:
+def test_the_first_free_range_is_chosen(taken: tuple[str, ...], found: IPv4Network) -> None:
     assert address_range.first_free(has(*taken)) == found
 
 
-def test_what_is_said() -> None:
+def test_the_startup_note_explains_range_conflicts() -> None:
     taken = has("100.64.0.0/10", "100.64.9.9/32")
     assert address_range.startup_note(USUAL, has("10.0.0.0/8"), explicit=False, cluster=True) == ""
     assert address_range.startup_note(OTHER, taken, explicit=True, cluster=False) == ""

@@ -32,7 +32,7 @@ from system.switch.claims import RANGE, claim
         ({"tags": ["group"]}, "not a tag"),
     ],
 )
-def test_a_request_that_is_not_right_is_refused_in_words(message: dict[str, Any], words: str) -> None:
+def test_an_invalid_request_gets_an_error_message(message: dict[str, Any], words: str) -> None:
     with pytest.raises(Refusal, match=words):
         check_request(message)
 
@@ -81,7 +81,7 @@ def test_its_user_may_join_a_name_and_root_may_join_any() -> None:
     assert len(vips) == 1
 
 
-def test_shared_names_are_everybodys() -> None:
+def test_shared_names_are_open_to_every_user() -> None:
     registry = Registry(RANGE, ["db-*"])
     claim(registry, uid=1000, name="db-1")
     claim(registry, uid=1001, name="db-1")

@@ -21,7 +21,7 @@ class Desk:
         self.beginnings = StartingPrograms(self.timers, cast(Any, SimpleNamespace(pid=99)), self.begun.append)
 
 
-def test_a_program_begins_when_all_have_taken_it() -> None:
+def test_a_program_starts_when_its_worker_and_relay_have_attached_it() -> None:
     desk = Desk()
     desk.beginnings.wait(1, ONE, shared=True)
     desk.beginnings.wait(2, TWO, shared=False)
@@ -53,7 +53,7 @@ def test_a_relay_that_hangs_is_not_waited_for(caplog: pytest.LogCaptureFixture) 
     assert desk.begun == [ONE, TWO]
 
 
-def test_who_has_gone_is_not_waited_for() -> None:
+def test_a_program_that_is_gone_is_not_waited_for() -> None:
     desk = Desk()
     desk.beginnings.wait(1, ONE, shared=True)
     assert desk.beginnings.forget(1) is ONE

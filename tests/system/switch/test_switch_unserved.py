@@ -36,7 +36,7 @@ def test_each_program_has_a_namespace_of_its_own_with_its_address() -> None:
     assert {row["pid"]: row["net"] for row in found} == {12: 2, 10: 1}
 
 
-def test_a_table_that_a_crash_has_damaged_is_in_nobodys_way(tmp_path: Path) -> None:
+def test_a_table_damaged_by_a_crash_does_not_block_a_start(tmp_path: Path) -> None:
     run_dir = RunDir(str(tmp_path / "run"))
     for damage in (lambda data: data[:5000], lambda data: os.urandom(len(data))):
         lock = daemon.lock_run_dir(run_dir, os.geteuid())
@@ -65,7 +65,7 @@ def kill_all(switch: Switch) -> None:
 
 
 @pytest.mark.parametrize("mode", [mode for mode in modes.possible() if mode.name == "user-own"], ids=str, indirect=True)
-def test_who_outlives_the_switch_is_named_by_the_next_one(switch: Switch, python: str) -> None:
+def test_the_next_switch_names_surviving_programs(switch: Switch, python: str) -> None:
     server = "import socket, time; s = socket.create_server(('', 80)); print('ready', flush=True); time.sleep(60)"
     first = switch.run([python, "-c", server], name="web")
     first.wait_output("ready")

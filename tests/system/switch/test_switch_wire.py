@@ -40,7 +40,7 @@ def test_a_message_arrives_with_its_descriptors(pair: tuple[socket.socket, socke
 
 
 @given(st.integers(min_value=1, max_value=50))
-def test_pieces_make_the_message(size: int) -> None:
+def test_a_message_is_assembled_from_pieces(size: int) -> None:
     left, right = socket.socketpair()
     with left, right:
         data = wire.encode({"op": "status", "n": [1, 2, 3]})
@@ -55,7 +55,7 @@ def test_pieces_make_the_message(size: int) -> None:
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b"1", b"{", b"\xff\xfe", b'{"a":' + b"[" * 100_000, b"null", b'"text"'])
-def test_what_is_no_object_is_malformed(body: bytes) -> None:
+def test_a_body_that_is_not_an_object_is_malformed(body: bytes) -> None:
     with pytest.raises(wire.MalformedMessage):
         wire.decode(body)
 
@@ -98,14 +98,14 @@ def test_descriptors_beyond_the_limit_are_refused_and_closed(pair: tuple[socket.
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-def test_the_end_is_told(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_a_closed_peer_raises_peer_closed(pair: tuple[socket.socket, socket.socket]) -> None:
     left, right = pair
     left.close()
     with pytest.raises(wire.PeerClosed):
         wire.receive(right)
 
 
-def test_a_request_whose_answer_came_and_went_already_is_sent(
+def test_nothing_is_sent_after_a_request_with_descriptors(
     pair: tuple[socket.socket, socket.socket], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """With descriptors the whole message goes in one call: nothing may be sent after it, to a peer that has gone."""
@@ -123,7 +123,7 @@ def test_a_request_whose_answer_came_and_went_already_is_sent(
     os.close(null)
 
 
-def test_a_result_that_is_json_already_goes_and_comes_as_it_is(pair: tuple[socket.socket, socket.socket]) -> None:
+def test_a_preencoded_json_result_passes_unchanged(pair: tuple[socket.socket, socket.socket]) -> None:
     left, right = pair
     text = '[\n  {"name": "é"}\n]'
     wire.send_all(left, wire.encode_result(text))

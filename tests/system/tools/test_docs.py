@@ -36,7 +36,7 @@ def broken(page: Path) -> list[str]:
 
 
 @pytest.mark.parametrize("page", [*sorted(ROOT.glob("*.md")), *DOCS], ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_lead_somewhere(page: Path) -> None:
+def test_all_links_resolve(page: Path) -> None:
     assert broken(page) == []
 
 

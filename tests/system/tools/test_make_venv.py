@@ -59,7 +59,7 @@ def test_the_interpreter_is_the_one_that_is_named(checkout: Path) -> None:
     assert used.resolve() == other, "it is kept"
 
 
-def test_a_locked_version_that_is_gone_stops_nobody(checkout: Path) -> None:
+def test_an_unavailable_locked_version_does_not_stop_the_install(checkout: Path) -> None:
     one, lock = checkout.parent / "one/python3", checkout / "requirements-dev.txt"
     lock.write_text("some==1\n")
     assert "make lock" not in make(checkout, one)

@@ -5,7 +5,7 @@ import tomllib
 import mistakes
 
 
-def test_every_listed_mistake_still_has_its_place_and_its_tests() -> None:
+def test_every_listed_mistake_still_matches_the_source_and_has_tests() -> None:
     plan = tomllib.loads((mistakes.ROOT / "tools/mistakes.toml").read_text())
     files = {words.partition(" ")[0] for mistake in mistakes.draw(plan, 1) for words in mistake.tests}
     assert [file for file in files if not (mistakes.ROOT / f"tests/{file}.py").exists()] == []

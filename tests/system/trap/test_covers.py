@@ -26,5 +26,5 @@ def test_only_the_hosts_own_name_is_changed(text: str, hostname: str, expected: 
     assert hosts(text.encode(), hostname, VIP).decode() == expected.format(vip=VIP)
 
 
-def test_what_is_no_text_stays() -> None:
+def test_bytes_that_are_not_utf8_are_preserved() -> None:
     assert hosts(b"192.0.2.1 caf\xe9\n", "box", VIP) == b"192.0.2.1 caf\xe9\n10.1.2.3\tbox\n"

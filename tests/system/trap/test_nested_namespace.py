@@ -43,7 +43,7 @@ waiting.join()
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_a_call_that_waits_there_outlives_the_worker(switch: Switch, python: str, scenes: Path) -> None:
+def test_a_waiting_call_in_a_sandbox_survives_the_worker(switch: Switch, python: str, scenes: Path) -> None:
     program = switch.run([python, "-c", WAITS], cwd=scenes, stdin=subprocess.PIPE)
     wait_until(lambda: switch.parked() == 1, lambda: f"an accept() that waits: {program}")
     for row in switch.cli("status", "-o", "json")["processes"]:

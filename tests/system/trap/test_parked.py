@@ -5,7 +5,7 @@ from pathlib import Path
 from appswitch.trap.waiting_calls import PendingBinds
 
 
-def test_a_bind_is_known_to_the_worker_after_the_one_that_died(tmp_path: Path) -> None:
+def test_a_pending_bind_survives_the_workers_death(tmp_path: Path) -> None:
     path = str(tmp_path / "bind")
     first = PendingBinds(path)
     first.begin(7)
@@ -21,7 +21,7 @@ def test_a_bind_is_known_to_the_worker_after_the_one_that_died(tmp_path: Path) -
     assert not PendingBinds(path).is_started(7)
 
 
-def test_binds_that_never_came_again_make_room(tmp_path: Path) -> None:
+def test_abandoned_binds_are_evicted(tmp_path: Path) -> None:
     binding = PendingBinds(str(tmp_path / "bind"))
     for cookie in range(1, 1001):
         binding.begin(cookie)

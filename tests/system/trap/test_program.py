@@ -15,7 +15,7 @@ from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.program import TrappedProgram
 
 
-def test_nothing_is_taken_for_a_call_that_is_over() -> None:
+def test_nothing_is_read_from_a_caller_after_its_call_has_ended() -> None:
     """Its thread may have another's id by then, or use that memory for something else."""
     program = TrappedProgram.__new__(TrappedProgram)
     program.generator = SeccompGenerator(os.open(os.devnull, os.O_RDONLY))

@@ -105,7 +105,7 @@ def test_a_sweep_of_many_lets_calls_in_between(scene):
     assert [listener.native for listener in closed] == [-1] * MANY
 
 
-def test_those_of_a_program_that_has_ended_go_likewise(scene):
+def test_listeners_of_an_exited_program_are_swept_in_batches_too(scene):
     scene.listen(program=2)
     for _ in range(MANY):
         scene.listen(program=1)
@@ -115,7 +115,7 @@ def test_those_of_a_program_that_has_ended_go_likewise(scene):
     assert [row.program for row in scene.table.services()] == [2]
 
 
-def test_one_that_is_wanted_before_its_turn_goes_at_once(scene):
+def test_a_listener_can_be_dropped_before_its_turn_in_the_sweep(scene):
     closed = [scene.listen() for _ in range(MANY)]
     scene.live.clear()
     scene.listeners._forget_closed()
@@ -127,7 +127,7 @@ def test_one_that_is_wanted_before_its_turn_goes_at_once(scene):
     assert scene.table.services() == []
 
 
-def test_a_user_who_has_as_many_as_one_may_have_need_not_wait_for_those_of_others(scene, monkeypatch):
+def test_a_user_at_the_limit_does_not_wait_for_the_sweep_of_others(scene, monkeypatch):
     monkeypatch.setattr(scene.listeners, "_per_user", 2)
     for _ in range(MANY):
         scene.listen()

@@ -52,7 +52,9 @@ def name_of(address: bytes) -> str | None:
         ("epoll_create1", (0o2000000,), b"", b"", "epoll_create1(EPOLL_CLOEXEC)"),
     ],
 )
-def test_calls_in_words(name: str, arguments: tuple[int, ...], given: bytes, written: bytes, text: str) -> None:
+def test_calls_are_formatted_as_text(
+    name: str, arguments: tuple[int, ...], given: bytes, written: bytes, text: str
+) -> None:
     call = Call(1, 2, 0, NUMBERS[name], 0, 0, *arguments, *([0] * (6 - len(arguments))))
     assert formatting.call_text(call, given, written, name_of) == text
 
@@ -78,7 +80,7 @@ def test_a_named_pipe_gets_lines_but_not_through_its_read_end(tmp_path: Path) ->
         assert reader.read(100) == b"written\n"
 
 
-def test_a_pipe_that_nobody_reads_loses_lines_and_says_how_many(pipe: tuple[int, int]) -> None:
+def test_an_unread_pipe_drops_lines_and_reports_how_many(pipe: tuple[int, int]) -> None:
     read, write = pipe
     out = sink.Sink(os.dup(write))
     for number in range(5000):

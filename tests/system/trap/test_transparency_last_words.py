@@ -11,7 +11,7 @@ KILLED = "ended by -13"
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_last_words_are_read_as_natively(
+def test_data_sent_before_a_close_is_read_as_natively(
     switch: Switch, compare: Callable[..., None], play: Callable[..., dict[str, object]]
 ) -> None:
     compare(switch, "last_words.py")

@@ -9,5 +9,5 @@ from support.switch import Switch
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
-def test_a_connection_tells_no_address_of_who_sends(switch: Switch, compare: Callable[..., None]) -> None:
+def test_recvfrom_on_a_connection_returns_no_address(switch: Switch, compare: Callable[..., None]) -> None:
     compare(switch, "senders.py")

@@ -13,7 +13,7 @@ from appswitch.model.identity import Identity
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 
 
-def test_a_program_that_does_not_serve_what_it_publishes_is_told_of_in_time(caplog: pytest.LogCaptureFixture) -> None:
+def test_an_unserved_published_port_is_logged_after_a_delay(caplog: pytest.LogCaptureFixture) -> None:
     exposure = Exposure("127.0.0.1", 8098, 81)
     program: Any = SimpleNamespace(
         engine=None,

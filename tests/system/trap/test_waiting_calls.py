@@ -21,7 +21,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("how", ENDS)
-def test_it_ends_once(tmp_path, request, how):
+def test_a_waiting_call_ends_exactly_once(tmp_path, request, how):
     said, made, file = [], {1}, str(tmp_path / "pending")
     generator = SimpleNamespace(valid=lambda call: call.id in made)
     program = SimpleNamespace(
