@@ -9,7 +9,7 @@ from support.switch import Switch
 SOURCE = Path(__file__).with_name("src") / "cannot.py"
 
 
-def test_what_cannot_work_fails_as_it_is_written(switch: Switch, python: str, public: Path) -> None:
+def test_unsupported_calls_fail_with_the_documented_errors(switch: Switch, python: str, public: Path) -> None:
     script = public / "cannot.py"
     script.write_bytes(SOURCE.read_bytes())
     script.chmod(0o644)

@@ -43,7 +43,7 @@ def test_a_server_has_to_end_as_natively(end: End, told: str) -> None:
     assert judged(result("one host", end), result("native", End(0, 0.1))) == told
 
 
-def test_the_page_tells_what_failed_and_what_was_not_tried() -> None:
+def test_the_page_reports_failed_and_untried_cases() -> None:
     program = Program("web", "deb:web")
     program.case("static")(lambda scene: None)
     program.case("other", "deb:lacking")(lambda scene: None)

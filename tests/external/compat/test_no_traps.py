@@ -25,7 +25,7 @@ def test_no_call_of_grpc_is_trapped(tmp_path: Path) -> None:
         scene.stop(server)
 
 
-def test_what_is_trapped_is_counted(tmp_path: Path) -> None:
+def test_trapped_calls_are_counted(tmp_path: Path) -> None:
     """The count tells: a program that asks for its name each time is seen."""
     if modes.MYSELF.uid != 0:
         pytest.skip("network namespaces for hosts need root")

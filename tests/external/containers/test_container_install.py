@@ -50,7 +50,7 @@ def test_settings_are_kept_and_the_change_can_be_repeated_and_undone(engine: str
     assert edited(ENGINES[engine], after, None) == before
 
 
-def test_it_shows_the_change_and_how_to_undo_it(tmp_path: Path) -> None:
+def test_install_shows_the_change_and_how_to_undo_it(tmp_path: Path) -> None:
     file = tmp_path / "daemon.json"
     file.write_text(FILES["docker"])
     file.chmod(0o600)
@@ -75,7 +75,7 @@ def test_the_runtime_is_not_put_where_others_can_replace_it(tmp_path: Path) -> N
     assert "others can write" in container(tmp_path, "install", "docker").stderr
 
 
-def test_what_would_start_a_process_past_the_switch_is_refused(tmp_path: Path) -> None:
+def test_commands_that_would_bypass_the_switch_are_refused(tmp_path: Path) -> None:
     container(tmp_path, "install", "docker", "--run-dir", str(tmp_path.parent), "--wait", "0")
     for command in ("run", "restore", "create"):
         line = [tmp_path / "runtime/appswitch-runc", "--log", tmp_path / command, command, "id"]

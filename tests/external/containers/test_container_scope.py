@@ -54,7 +54,7 @@ def test_on_the_default_bridge_a_service_keeps_its_bare_name_while_that_is_free(
 
 
 @pytest.mark.parametrize("word", ["shop-", "My.Shop", "x" * 253, "é", "-", "a.b", "7"])
-def test_every_word_of_an_engine_gives_a_name_of_its_own(word: str) -> None:
+def test_distinct_engine_names_give_distinct_valid_names(word: str) -> None:
     names = set()
     for each in (word, word + "_"):
         for facts in (of_project(each.replace("é", "e")), Facts("main", owner=f"pod default/{each}")):

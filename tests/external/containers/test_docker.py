@@ -113,7 +113,7 @@ def test_pause_restart_and_kill(docker: Machine) -> None:
         "--security-opt seccomp=unconfined -l appswitch.ip=fd00::7",
     ],
 )
-def test_serves_with(docker: Machine, options: str) -> None:
+def test_a_container_serves_with_each_docker_option(docker: Machine, options: str) -> None:
     script = "httpd -h /www; wget -qO- http://localhost/ http://web/"
     assert docker.sh(f"{RUN} --rm {GROUP}=1 {options} {BOX} sh -c '{script}'").split() == ["hello", "hello"]
 

@@ -44,7 +44,7 @@ def test_it_serves_after_its_stop_signal(docker: Machine) -> None:
     assert docker.sh(f"{RUN} --rm --network front {BOX} wget -qO- http://web/") == "hello"
 
 
-def test_it_uses_a_way_out_that_is_connected_later_unless_the_switch_denies_egress(docker: Machine) -> None:
+def test_a_network_connected_later_gives_egress_unless_that_is_denied(docker: Machine) -> None:
     docker.sh("docker network create --internal inner; echo host >index.html; busybox httpd -p 8099")
     get = "wget -qO- http://172.30.0.1:8099/"
     docker.sh(f"{RUN} -d --network inner --name late {BOX}; docker network connect front late")

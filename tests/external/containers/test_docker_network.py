@@ -56,7 +56,7 @@ def test_a_plain_container_reaches_an_undeclared_port_while_it_is_served(docker:
     docker.until(f'test -z "$(nsenter --net={engine} ss -Hltun)"')
 
 
-def test_a_group_is_not_passed_by_the_engines_address_and_link_leads_to_the_virtual_ip(docker: Machine) -> None:
+def test_an_engines_address_does_not_bypass_groups_and_link_gives_the_vip(docker: Machine) -> None:
     group = "-l appswitch.tag.group=1"
     docker.sh(f"{RUN} -d --name closed {group} -l appswitch.ports=8,8/udp {BOX} sh -c 'probe serve 7 & probe serve 8'")
     vip, address = docker.wait_service("closed", 4)[0]["vip"], dockerd.address(docker, "closed")
@@ -86,7 +86,7 @@ def test_a_policy_holds_at_the_engines_address(docker: Machine) -> None:
     assert "10.5.5.5" not in docker.until("docker logs echo | grep -B9 10.5.5.6")
 
 
-def test_networks_without_a_way_out_have_none(docker: Machine, hosts: Hosts) -> None:
+def test_isolated_networks_have_no_egress(docker: Machine, hosts: Hosts) -> None:
     outside = f"probe ask tcp {hosts[0].address} 7007"
     docker.sh(f"{RUN} -d --name none -l appswitch.name=none --network none -p 8080:80 {HTTPD}")
     docker.sh("docker network create --internal inner; docker network create outer")
@@ -97,7 +97,7 @@ def test_networks_without_a_way_out_have_none(docker: Machine, hosts: Hosts) -> 
     assert docker.sh(f"{RUN} --rm --network outer {BOX} {outside}")[0].isdigit()
 
 
-def test_the_engines_firewall_holds_for_what_goes_out(docker: Machine, hosts: Hosts) -> None:
+def test_the_engines_firewall_applies_to_outgoing_traffic(docker: Machine, hosts: Hosts) -> None:
     far = hosts[1]
     server = far.start([str(PROBE), "serve", "9"], "outside", MYSELF)
     wait_until(lambda: ask(docker, "client", far.address, 9) == [hosts[0].address] * 2, docker.logs)
@@ -150,7 +150,7 @@ def pid_of(docker: Machine, role: str) -> int:
 
 
 @pytest.mark.parametrize("event", ["worker", "supervisor", "upgrade"])
-def test_containers_go_on_when_the_switchs_processes_are_replaced(docker: Machine, hosts: Hosts, event: str) -> None:
+def test_containers_survive_replacement_of_the_switchs_processes(docker: Machine, hosts: Hosts, event: str) -> None:
     with hosts[1].namespace.call(lambda: socket.create_connection((hosts[0].address, 7007), DEADLINE)) as held:
         held.send(b"?")
         addresses = held.recv(100)

@@ -33,7 +33,7 @@ def test_capabilities_descriptors_and_calls_are_those_with_runc(docker: Machine,
     assert rights(docker, RUN, options) == rights(docker, PLAIN, options)
 
 
-def test_the_calls_that_were_opened_in_a_profile_are_closed_again(docker: Machine) -> None:
+def test_calls_temporarily_allowed_in_a_profile_are_blocked_again(docker: Machine) -> None:
     names = ["unshare", "seccomp", "landlock_create_ruleset", "landlock_restrict_self"]
     profile = {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": names, "action": "SCMP_ACT_ERRNO"}]}
     (docker.folder / "profile.json").write_text(json.dumps(profile))
@@ -52,7 +52,7 @@ def test_the_switch_does_not_set_options_with_its_own_rights(docker: Machine) ->
     assert docker.sh(f"{RUN} --rm --cap-drop ALL {BOX} probe transparent") == "EPERM"
 
 
-def test_a_socket_from_outside_is_no_way_into_the_engines_namespace(docker: Machine) -> None:
+def test_a_socket_from_outside_gives_no_access_to_the_engines_namespace(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name reuse {BOX} probe reuse 80")
     docker.until(f": </dev/tcp/{dockerd.address(docker, 'reuse')}/80")
     assert "['as0']" in docker.sh("docker wait reuse; docker logs reuse")

@@ -171,7 +171,7 @@ def test_a_cut_judges_a_connection_by_its_endpoint(node: Node) -> None:
         node.machine.sh("appswitch policy rollback 0")
 
 
-def test_a_new_agent_replaces_all_that_the_last_one_said(node: Node) -> None:
+def test_a_new_agent_replaces_the_previous_agents_report(node: Node) -> None:
     many = {f"10.96.{1 + number // 250}.{number % 250} 80": ("other", ["10.99.0.3 8080"]) for number in range(5000)}
     node.report("a", **many)
     assert [line.split()[0] for line in node.ask(1, "10.96.20.249")] == ["a"]

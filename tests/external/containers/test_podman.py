@@ -43,7 +43,7 @@ def test_by_name_by_group_and_by_published_port(machine: Machine, run: str) -> N
     assert machine.sh("curl -sS http://127.0.0.1:8080/") == "hello"
 
 
-def test_an_exec_has_nothing_of_what_was_lent(machine: Machine, run: str) -> None:
+def test_an_exec_has_the_same_rights_as_with_runc(machine: Machine, run: str) -> None:
     machine.sh(f"{run} --runtime runc -d --name plain {BOX}")
     assert machine.sh("podman exec web probe rights 0") == machine.sh("podman exec plain probe rights 0")
 
@@ -60,7 +60,7 @@ def test_preserved_descriptors_keep_their_numbers(machine: Machine, run: str) ->
     assert machine.sh(f"{run} --rm --network none --preserve-fds 1 {BOX} sh -c 'cat <&3' 3<<<passed") == "passed"
 
 
-def test_an_images_annotations_give_no_identity_and_no_way_past_the_switch(machine: Machine, run: str) -> None:
+def test_an_images_annotations_give_no_identity_and_bypass_nothing(machine: Machine, run: str) -> None:
     claims = {"appswitch.tag.group": "1", "io.kubernetes.cri.container-type": "sandbox", "bundle": "/tmp"}
     path = images.write(machine.folder, "localhost/claims:1", claims, WorkingDir="/www")
     machine.sh(f"podman pull oci-archive:{path}")

@@ -115,7 +115,7 @@ def system(installed: System) -> System:
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_the_life_of_an_application(system: System, kind: str) -> None:
+def test_the_lifecycle_of_an_application(system: System, kind: str) -> None:
     app = App(system, kind)
     app("touch hold-db fail-migrate; rm healthy")
     app.export()

@@ -75,7 +75,7 @@ def check_libraries(system: System) -> None:
 
 
 @pytest.mark.parametrize("release", systems.RELEASES)
-def test_the_life_of_the_deb_on_a_bare_system(release: str) -> None:
+def test_the_lifecycle_of_the_deb_on_a_bare_system(release: str) -> None:
     with systems.running(systems.bare(release)) as system:
         system(f"test ! -e /usr/bin/python3; {INSTALL} /mnt/*.deb")
         assert "no switch is up" in system("appswitch status", 1)
@@ -111,7 +111,7 @@ def test_the_deb_loads_the_apparmor_profile_only_where_it_is_needed() -> None:
         assert system("cat /calls").split() == ["--replace", "--remove"]
 
 
-def test_the_life_of_the_rpm() -> None:
+def test_the_lifecycle_of_the_rpm() -> None:
     """On Debian, whose packages rpm does not know: so it cannot check what the rpm requires."""
     with systems.running(systems.furnished("bookworm")) as system:
         assert "digests OK" in system("rpm --checksig /mnt/*.rpm")

@@ -73,7 +73,7 @@ def test_programs_notice_no_restart(system: System) -> None:
     assert system("systemctl show -P Result appswitch") == "success"
 
 
-def test_programs_outlive_a_stop_of_the_unit(system: System) -> None:
+def test_programs_survive_a_stop_of_the_unit(system: System) -> None:
     start(system, "web.service", f"{AFTER}[Service]\nExecStart={WEB}")
     assert system(f"appswitch run {CURL}") == "200"
     assert system("systemctl stop appswitch; systemctl show -P Result appswitch") == "success"
@@ -159,7 +159,7 @@ def test_a_service_is_drained_when_it_stops(system: System) -> None:
     system.until("systemctl stop test-client; systemctl is-active test-web", "inactive")
 
 
-def test_a_switch_that_was_killed_comes_again(system: System) -> None:
+def test_a_killed_switch_is_restarted(system: System) -> None:
     system("systemctl start appswitch")
     every = " ".join(map(str, pids(system).values()))
     system(f"kill -STOP {every}; kill -KILL {every}")
@@ -209,7 +209,7 @@ def test_the_switch_of_a_first_run_outlives_that_service_and_the_unit_takes_it_o
     system("systemctl stop appswitch; test ! -e /run/appswitch")
 
 
-def test_the_first_run_tells_of_the_log_out_and_its_advice_helps(system: System) -> None:
+def test_the_first_run_warns_about_logout_and_its_advice_works(system: System) -> None:
     system("useradd -m -u 2000 ann")
     [line] = session(system, "ann", "appswitch run true").splitlines()
     assert "`loginctl enable-linger`" in line

@@ -66,7 +66,9 @@ class Shell:
 @pytest.mark.parametrize(
     "mode", [mode for mode in possible() if mode.switch_owner == mode.program_owner], ids=str, indirect=True
 )
-def test_the_tour_goes_as_told(new_switch: Callable[..., Switch], appswitch_command: Callable[[Person], Path]) -> None:
+def test_the_tour_works_as_documented(
+    new_switch: Callable[..., Switch], appswitch_command: Callable[[Person], Path]
+) -> None:
     """By readers who own their switch: the first command of the tour starts it."""
     need("curl")
     switch = new_switch()

@@ -28,7 +28,7 @@ def test_redis_keeps_what_redis_cli_stores(switch: Switch, cache: str, site: Pat
     assert hashlib.sha256(reading.output_bytes().removesuffix(b"\n")).hexdigest() == digest
 
 
-def test_redis_is_told_virtual_addresses(switch: Switch, cache: str) -> None:
+def test_redis_sees_virtual_addresses(switch: Switch, cache: str) -> None:
     [row] = [row for row in switch.services("cache", 6379) if ":" not in row["vip"]][:1]
     info = switch.check([need("redis-cli"), "-h", cache, "CLIENT", "INFO"], ip="100.64.200.8", status=0).stdout
     facts = dict(word.split("=", 1) for word in info.split())

@@ -71,7 +71,7 @@ def test_passes_what_passes_natively(place: Place, part: Part) -> None:
         assert not judged.new, _told(judged.new)
 
 
-def test_a_test_that_hangs_is_told_and_left_behind(place: Place) -> None:
+def test_a_hanging_test_is_reported_and_abandoned(place: Place) -> None:
     outcomes = place.play(Part("test_time", only=("test_time.TimeTestCase.test_s",)), NATIVE, limit=0.02)
     assert outcomes["test_time.TimeTestCase.test_sleep"].what == "hung"  # for 1.2 s
     assert {"test_time.TimeTestCase.test_strftime", "test_time.TimeTestCase.test_strptime"} <= outcomes.keys()

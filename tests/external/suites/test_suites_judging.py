@@ -36,30 +36,30 @@ def test_a_failure_is_new() -> None:
 
 
 @pytest.mark.parametrize("outcome", [SKIPPED, Outcome("error"), Outcome("hung")], ids=lambda outcome: outcome.what)
-def test_whatever_is_not_passed_is_a_difference(outcome: Outcome) -> None:
+def test_any_outcome_but_passed_is_a_difference(outcome: Outcome) -> None:
     assert list(judged(outcome).new) == ["m.C.t"]
 
 
-def test_one_that_fails_natively_when_it_is_run_again_is_none_of_ours() -> None:
+def test_a_test_that_fails_natively_on_a_rerun_is_flaky_not_new() -> None:
     found = judged(FAILED, natively_again=FAILED)
     assert (found.fickle, found.new) == (["m.C.t"], {})
 
 
-def test_one_that_passes_when_it_is_run_again_is_told() -> None:
+def test_a_test_that_passes_on_a_rerun_is_reported_as_failing_once() -> None:
     found = judged(FAILED, here_again=PASSED)
     assert (found.once, found.new) == (["m.C.t"], {})
 
 
-def test_a_listed_one_is_no_news() -> None:
+def test_a_listed_failure_is_not_new() -> None:
     found = judged(FAILED, test=LISTED)
     assert (found.listed, found.new) == ([LISTED], {})
 
 
-def test_one_that_is_not_run_here_is_a_difference() -> None:
+def test_a_test_not_run_under_the_switch_is_a_difference() -> None:
     assert list(differences({"m.C.t": PASSED}, {})) == ["m.C.t"]
 
 
-def test_one_that_does_not_pass_natively_is_none() -> None:
+def test_a_test_that_does_not_pass_natively_is_not_a_difference() -> None:
     assert differences({"m.C.t": FAILED, "m.C.u": SKIPPED}, {"m.C.t": FAILED, "m.C.u": FAILED}) == {}
 
 
@@ -67,7 +67,7 @@ def test_a_class_that_cannot_be_set_up_here_is_a_difference() -> None:
     assert list(differences({}, {"setUpClass (m.C)": Outcome("error"), "m.C": SKIPPED})) == ["setUpClass (m.C)"]
 
 
-def test_what_began_and_did_not_end_is_hung(tmp_path: Path) -> None:
+def test_a_test_that_started_and_did_not_end_is_hung(tmp_path: Path) -> None:
     rows: list[dict[str, object]] = [
         {"began": "test.m.C.t"},
         {"id": "test.m.C.t", "outcome": "passed", "seconds": 0.1, "told": ""},
@@ -85,14 +85,14 @@ def test_what_began_and_did_not_end_is_hung(tmp_path: Path) -> None:
     assert read(tmp_path / "none") == ({}, False)
 
 
-def test_outcomes_are_kept(tmp_path: Path) -> None:
+def test_outcomes_are_saved_and_loaded(tmp_path: Path) -> None:
     outcomes = {"m.C.t": Outcome("failed", 1.5, "told"), "m.C.u": PASSED}
     write(tmp_path / "kept", outcomes)
     assert kept(tmp_path / "kept") == outcomes
     assert kept(tmp_path / "none") is None
 
 
-def test_a_part_is_told_to_the_runner() -> None:
+def test_a_part_becomes_arguments_of_the_runner() -> None:
     part = Part("test_socketserver", only=("test_socketserver.MiscTestCase",), without=("slow",))
     assert part.words == [
         "resource=network",
