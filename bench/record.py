@@ -32,10 +32,8 @@ class Run:
     @classmethod
     def load(cls, text: str) -> Run:
         """Parse the JSON that `dump` returned."""
-        document = json.loads(text)
+        stored = json.loads(text)
         results = Results()
-        for figure in document["figures"]:
+        for figure in stored["figures"]:
             results.put(figure["case"], figure["cell"], figure["variant"], figure["samples"], figure["reason"])
-        return cls(
-            document["date"], document["machine"], Settings(**document["settings"]), results, document["seconds"]
-        )
+        return cls(stored["date"], stored["machine"], Settings(**stored["settings"]), results, stored["seconds"])

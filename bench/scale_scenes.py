@@ -1,6 +1,4 @@
-"""The scenarios ("scenes") of docs/scale.md. Each forms a simulated cluster, causes an event and measures its
-effect.
-"""
+"""The scenarios ("scenes") of docs/scale.md. Each simulates a cluster, causes an event and measures the effect."""
 
 from __future__ import annotations
 

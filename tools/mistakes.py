@@ -49,7 +49,7 @@ _OPERATORS: dict[type, type] = {old: new for pair in _OPPOSITES for old, new in 
 
 #: Runs pytest in isolation. The copy is mounted over the checkout, where its .venv expects it. All processes of a run
 #: end with this shell.
-_ISOLATED_PYTEST = """
+_SCRIPT = """
 mount -t tmpfs tmp /tmp
 mount -t tmpfs -o mode=755 run /run
 mkdir -p "$0"
@@ -212,13 +212,11 @@ class Copy:
 
     def try_all(self, mistakes: list[Mistake], file: str) -> Iterator[tuple[Mistake, str]]:
         """Yield each mutation that a test in this file detects, with the test's name and failure."""
-        nodes_by_source: dict[str, dict[int, Node]] = {}
+        sites: dict[str, dict[int, Node]] = {}
         for number, mistake in enumerate(mistakes):
-            nodes_by_source.setdefault(mistake.source, {})[number] = mistake.node
+            sites.setdefault(mistake.source, {})[number] = mistake.node
         path, _, keywords = file.partition(" ")
-        with self._changed(
-            {source: instrumented(self._read(source), nodes) for source, nodes in nodes_by_source.items()}
-        ):
+        with self._changed({source: instrumented(self._read(source), nodes) for source, nodes in sites.items()}):
             tests = self._run(f"tests/{path}.py", "-k", keywords)
         if not tests:
             print(f"no test has run: {file}")
@@ -236,17 +234,7 @@ class Copy:
     def _run(self, *args: str) -> list[dict[str, Any]]:
         outcomes_file = self._path / "outcomes.jsonl"
         outcomes_file.write_text("")
-        isolated = [
-            "unshare",
-            "--net",
-            "--pid",
-            "--kill-child",
-            "--mount-proc",
-            "sh",
-            "-ec",
-            _ISOLATED_PYTEST,
-            str(ROOT),
-        ]
+        isolated = ["unshare", "--net", "--pid", "--kill-child", "--mount-proc", "sh", "-ec", _SCRIPT, str(ROOT)]
         environment = os.environ | {"PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "PYTHONPATH": "tools"}
         subprocess.run([*isolated, *args], cwd=self._path, env=environment, stdout=subprocess.DEVNULL)
         return [json.loads(line) for line in outcomes_file.read_text().splitlines()]
@@ -304,25 +292,23 @@ def main() -> int:
     parser.add_argument("--kind", choices=REQUIRED_SHARE, help="only mistakes of this kind")
     parser.add_argument("--tests", action="append", metavar="WORD", help="only test files with this in their names")
     parser.add_argument("source", nargs="*", help="only sources that begin so, such as dns/")
-    options = parser.parse_args()
+    args = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("it takes root, as the tests of users' rights do")
     plan = tomllib.loads(Path(__file__).with_suffix(".toml").read_text())
-    if options.count:
-        chosen = {
-            name: entry for name, entry in plan["sources"].items() if name.startswith(tuple(options.source) or "")
-        }
-        plan |= {"listed": [], "sources": chosen, "counts": {"general": options.count}}
-    drawn = [mistake for mistake in draw(plan, options.seed) if mistake.source.startswith(tuple(options.source) or "")]
-    drawn = [mistake for mistake in drawn if options.kind in (None, mistake.kind)]
-    noticed: dict[str, str] = json.loads(RESULTS.read_text()) if options.again and RESULTS.exists() else {}
+    if args.count:
+        chosen = {name: entry for name, entry in plan["sources"].items() if name.startswith(tuple(args.source) or "")}
+        plan |= {"listed": [], "sources": chosen, "counts": {"general": args.count}}
+    drawn = [mistake for mistake in draw(plan, args.seed) if mistake.source.startswith(tuple(args.source) or "")]
+    drawn = [mistake for mistake in drawn if args.kind in (None, mistake.kind)]
+    noticed: dict[str, str] = json.loads(RESULTS.read_text()) if args.again and RESULTS.exists() else {}
     RESULTS.parent.mkdir(exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="as-mistakes-") as directory:
         checkout = Copy(Path(directory, "copy"))
         for file in _files(drawn):
             settled = noticed | plan["harmless"]
             left = [mistake for mistake in drawn if file in mistake.tests and mistake.name not in settled]
-            if left and any(word in file for word in options.tests or [""]):
+            if left and any(word in file for word in args.tests or [""]):
                 found = {mistake.name: failure for mistake, failure in checkout.try_all(left, file)}
                 print(f"{file}: {len(found)} of {len(left)}", flush=True)
                 noticed |= found

@@ -77,7 +77,7 @@ def _connections(results: Results) -> str:
         case: [(case, f"{what}, {placement}") for one, what in ROWS if one == case for placement in PLACEMENTS]
         for case in ("connect", "throughput")
     }
-    overheads = [
+    extra = [
         own - native
         for own, native in ((results.median(*cell, OWN), results.median(*cell, NATIVE)) for cell in found["connect"])
         if own is not None and native is not None
@@ -87,8 +87,8 @@ def _connections(results: Results) -> str:
 
 {table(["", *_COMPARED], rows)}
 
-A new connection takes {span(overheads, 0)} µs more than natively, whatever the network's delay: there is no round trip more.
-Then the program has a TCP socket of its own with nothing of AppSwitch in the path, and data flows at
+A new connection takes {span(extra, 0)} µs more than natively, whatever the network's delay: there is no round trip
+more. Then the program has a TCP socket of its own with nothing of AppSwitch in the path, and data flows at
 {span((share(*cell) for cell in found["throughput"]), 2)} times the native rate. *One core*: all processes share one
 processor, those of both switches too. *Unpinned*: the scheduler places them. *Without the core*: between two hosts
 whose switches do not use the [compiled core](core.md) (in brackets: ÷ native).

@@ -28,7 +28,7 @@ Two containers on Docker's bridge, and two with `--runtime appswitch`. Processor
 ## Throughput
 iperf 2 by the size of its writes, as in Figure 3 of [the paper](../README.md#credit), which finds
 "several times" the bridge's rate. Here
-it is {span(_ratio_to_bridge(results, THROUGHPUT, size) for size in SIZES)} times.
+it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
 
 ![Rate and processor time by the size of a write]({NAME}.svg)
 
@@ -45,7 +45,7 @@ it is {span(_ratio_to_bridge(results, THROUGHPUT, size) for size in SIZES)} time
     return {f"{NAME}.md": reflow(text), f"{NAME}.svg": _plot(results)}
 
 
-def _ratio_to_bridge(results: Results, case: str, cell: str) -> float | None:
+def _ratio(results: Results, case: str, cell: str) -> float | None:
     return ratio(results.median(case, cell, APPSWITCH), results.median(case, cell, BRIDGE))
 
 
@@ -54,7 +54,7 @@ def _tables(results: Results, case: str, cells: Iterable[str], unit: str, cpu_un
         return [
             cell,
             *(spread(results.get(of, cell, name)) for name in _COLOURS),
-            figure(_ratio_to_bridge(results, of, cell), 2),
+            figure(_ratio(results, of, cell), 2),
         ]
 
     return "\n\n".join(

@@ -19,9 +19,7 @@ GOAL = 0.9
 
 
 def transfer_seconds(settings: Settings) -> int:
-    """Return a longer duration than other benchmarks use, because TCP settles slowly over a tunnel that drops
-    packets.
-    """
+    """Return a longer duration than usual, because TCP settles slowly over a tunnel that drops packets."""
     return max(1, round(5 * settings.transfer_s))
 
 

@@ -40,7 +40,7 @@ _RING = Ring.initial(bytes(range(32)))
 _TOKEN, _EXPIRED = b"t" * 32, b"x" * 32
 _EPOCH = 1 << 32
 #: Separates the parts of an input. It has three bytes, because keys and signatures may contain any single byte.
-_SEPARATOR = b"\xc1\xc1\xc1"
+_SEP = b"\xc1\xc1\xc1"
 
 
 def _request(name: str, signer: Signer) -> CertificateRequest:
@@ -59,7 +59,7 @@ _STATEMENTS = _founding_statements()
 _CERTIFICATE = _AUTHORITY.issue(_ADMIN, _request("new", _NEW), "247.0.0.9", "0" * 12, 9)
 _REQUEST = certificates.make_request(_NEW, "new", signing.tunnel_key(_NEW.secret))
 #: Valid statements that are not yet in the ledger (the signed membership records) of `_identity`.
-_NEW_STATEMENTS = [
+_UNSEEN = [
     ledger.certificate_statement(_CERTIFICATE),
     ledger.removal(_ADMIN, _B.public),
     ledger.stage_statement(_ADMIN, ledger.ENFORCED),
@@ -112,16 +112,16 @@ def certificate(data: bytes) -> None:
 def ledger_statements(data: bytes) -> None:
     """Fuzz ledger statements from a sender that has no key."""
     ours = _identity().ledger
-    ours.merge(data.split(_SEPARATOR))
+    ours.merge(data.split(_SEP))
     with suppress(Untrusted):
         ours.add(data)
-    assert set(ours.statements.values()) <= {*_STATEMENTS, *_NEW_STATEMENTS}, "an altered statement was accepted"
+    assert set(ours.statements.values()) <= {*_STATEMENTS, *_UNSEEN}, "an altered statement was accepted"
 
 
 def ledger_signed(data: bytes) -> None:
     """Fuzz statements signed by member "a". They must not affect other members, and their order must not matter."""
     ours, theirs = _identity().ledger, _identity().ledger
-    statements = [part + _A.sign(STATEMENT, part) for part in data.split(_SEPARATOR)[:8]]
+    statements = [part + _A.sign(STATEMENT, part) for part in data.split(_SEP)[:8]]
     ours.merge(statements)
     assert ours.stage == ledger.ENROLLING
     assert not ours.burned_tokens()
@@ -207,7 +207,7 @@ def signed_rows(data: bytes) -> None:
     """Fuzz messages and states from member "a". It must not be able to alter others' rows or silence this host."""
     ours, table = _replica("me"), dict[bytes, bytes | None]()
     ours.change({b"own": b"row"})
-    for part in data.split(_SEPARATOR)[:8]:
+    for part in data.split(_SEP)[:8]:
         for payload in (part, *_signed_by_a(ours, part)):
             for read in (ours.on_broadcast, ours.merge):
                 with suppress(replica.MalformedUpdate):
@@ -262,7 +262,7 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
         b"e" + pack([_A.public, 2, "fd00::9", 65534, b"", False, "more"]),
         b"e" + pack([_B.public, 2, "10.0.0.9", 7942, bytes(8), False]),
         b"r" + pack([_A.public]),
-        *(statement[:-SIGNATURE_SIZE] for statement in _NEW_STATEMENTS[1:]),
+        *(statement[:-SIGNATURE_SIZE] for statement in _UNSEEN[1:]),
     ]
     return {
         secure_token: [
@@ -270,13 +270,8 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
             token.encode(token.Token("a", _TOKEN, (("fd00::1", 7942),), _AUTHORITY.pin))[4:].encode(),
         ],
         certificate: [_AUTHORITY.der, _CERTIFICATE, _REQUEST, _AUTHORITY.export(_ADMIN), relabelled],
-        ledger_statements: [
-            *_NEW_STATEMENTS,
-            _STATEMENTS[-1],
-            _SEPARATOR.join(_NEW_STATEMENTS),
-            ledger.certificate_statement(relabelled),
-        ],
-        ledger_signed: [*claims, _SEPARATOR.join(claims)],
+        ledger_statements: [*_UNSEEN, _STATEMENTS[-1], _SEP.join(_UNSEEN), ledger.certificate_statement(relabelled)],
+        ledger_signed: [*claims, _SEP.join(claims)],
         enrollment_message: [
             pack({"op": "enroll", "request": _REQUEST, "token": _TOKEN}),
             pack({"token": _EXPIRED, "statements": [b"c"]}),
@@ -286,8 +281,8 @@ def _seeds() -> dict[Callable[[bytes], None], list[bytes]]:
         signed_rows: [
             of_a[0],
             of_b[-1],
-            _SEPARATOR.join(of_b),
-            _SEPARATOR.join(reversed(of_b[:-1])),
+            _SEP.join(of_b),
+            _SEP.join(reversed(of_b[:-1])),
             *(pack([wire.CHANGE, host, _EPOCH, 1, [[b"k", b"x"], [b"l", None]]]) for host in _MEMBERS),
             *(pack([wire.HEAD, "me", epoch, 1]) for epoch in (2 * _EPOCH, (1 << 63) - 1)),
         ],

@@ -1,6 +1,4 @@
-"""Compares a module's outcomes under AppSwitch with the native ones, and reruns unexpected differences on both
-sides.
-"""
+"""Compares a module's native and AppSwitch outcomes, and reruns unexpected differences on both sides."""
 
 from __future__ import annotations
 

@@ -27,8 +27,8 @@ no listed reason is run three more times on both sides: one that fails natively 
 
 def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes], facts: Mapping[str, str]) -> str:
     """Return the page. `natively` is keyed by mode and module; `facts` has the keys date, python and kernel."""
-    total = sum(verdict.natively for verdict in judged)
-    failed = sum(len(verdict.listed) + len(verdict.new) for verdict in judged)
+    total = sum(run.natively for run in judged)
+    failed = sum(len(run.listed) + len(run.new) for run in judged)
     figures = {"total": f"{total:,}", "failed": failed, "share": 100 * failed / total if total else 0, **facts}
     parts = ["# CPython's own network tests\n"]
     parts += [textwrap.fill(" ".join(text.format(**figures).split()), 120) + "\n" for text in _HEAD]
@@ -37,16 +37,13 @@ def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcom
 
 
 def _table(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes]) -> str:
-    lanes = list(dict.fromkeys(verdict.lane for verdict in judged))
+    lanes = list(dict.fromkeys(run.lane for run in judged))
     modes = list(dict.fromkeys(str(lane.mode) for lane in lanes))
     columns = [(mode, transport) for mode in modes for transport in (NATIVE, *_transports(lanes, mode))]
-    cells = {
-        (str(verdict.lane.mode), verdict.lane.transport, verdict.module): verdict.natively - _failing(verdict)
-        for verdict in judged
-    }
+    cells = {(str(run.lane.mode), run.lane.transport, run.module): run.natively - _failing(run) for run in judged}
     for (mode, module), outcomes in natively.items():
         cells[mode, NATIVE, module] = sum(outcome.passed for outcome in outcomes.values())
-    modules = list(dict.fromkeys(verdict.module for verdict in judged))
+    modules = list(dict.fromkeys(run.module for run in judged))
     lines = ["| module | " + " | ".join(f"{_MODE_LABELS[mode]}, {transport}" for mode, transport in columns) + " |"]
     lines += ["|---|" + "---:|" * len(columns)]
     for module in modules:
@@ -63,12 +60,12 @@ def _transports(lanes: Sequence[Lane], mode: str) -> list[str]:
     return [lane.transport for lane in lanes if str(lane.mode) == mode]
 
 
-def _failing(verdict: Judged) -> int:
-    return len(verdict.listed) + len(verdict.new)
+def _failing(run: Judged) -> int:
+    return len(run.listed) + len(run.new)
 
 
 def _known_failures(judged: Sequence[Judged]) -> str:
-    found = {(name, verdict.lane.transport) for verdict in judged for name in verdict.listed}
+    found = {(name, run.lane.transport) for run in judged for name in run.listed}
     lines = ["## What does not, and why\n", "The reasons are those of [transparency.md](transparency.md).\n"]
     for reason in dict.fromkeys(listed.reason for listed in EXCEPTIONS):
         names = [
@@ -82,13 +79,7 @@ def _known_failures(judged: Sequence[Judged]) -> str:
 
 
 def _reruns(judged: Sequence[Judged]) -> str:
-    lines = [
-        f"- `{name}` ({verdict.lane}): fails natively too, now and then"
-        for verdict in judged
-        for name in verdict.fickle
-    ]
-    lines += [
-        f"- `{name}` ({verdict.lane}): failed, then passed three times" for verdict in judged for name in verdict.once
-    ]
-    lines += [f"- `{name}` ({verdict.lane}): **not listed**" for verdict in judged for name in verdict.new]
+    lines = [f"- `{name}` ({run.lane}): fails natively too, now and then" for run in judged for name in run.fickle]
+    lines += [f"- `{name}` ({run.lane}): failed, then passed three times" for run in judged for name in run.once]
+    lines += [f"- `{name}` ({run.lane}): **not listed**" for run in judged for name in run.new]
     return "\n".join(["## Run again\n", *lines]) + "\n" if lines else ""
