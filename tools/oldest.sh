@@ -22,7 +22,7 @@ if [[ $(cat "$libraries/.installed" 2>/dev/null) != "${oldest[*]}" ]]; then
 fi
 
 export PYTHONPATH=$libraries
-"$bin/python" -m pytest -q -k 'not Convergence and not without_the_rules' \
+"$bin/python" -m pytest -q -k 'not Convergence and not model_check_fails' \
   tests/unit/table/test_table.py tests/unit/cluster/test_replica.py tests/unit/gossip/test_gossip_{seal,tags}.py \
   tests/unit/cluster/test_cluster_keys.py tests/unit/api/test_api_web.py
 
