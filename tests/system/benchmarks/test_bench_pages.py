@@ -73,7 +73,7 @@ def test_a_partial_run_is_printed_and_saved_separately(
 ) -> None:
     assert page.main(made_up(measured, {OWN: [3.0]}), ["--quick", "--only", "other"]) == 0
     assert measured == ["other"]
-    assert row(capsys.readouterr().exceeded, CELL)[2] == "3.00"
+    assert row(capsys.readouterr().out, CELL)[2] == "3.00"
     assert [path.name for path in (tmp_path / "kept").iterdir()] == ["benchmarks-part.json"]
 
 

@@ -282,4 +282,4 @@ def test_a_mistake_gets_a_suggestion(
     assert words in said.err
     assert said.err.startswith("appswitch: ")
     assert said.err.count("\n") == 1
-    assert said.exceeded == ""
+    assert said.out == ""

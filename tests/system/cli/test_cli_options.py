@@ -86,4 +86,4 @@ def test_the_overview_has_every_command_in_one_group_and_fits_a_terminal() -> No
 def test_help_of_a_command(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
     monkeypatch.setattr("sys.argv", ["appswitch", "help", "run"])
     assert cli_main.main() == 0
-    assert capsys.readouterr().exceeded.startswith("Usage: appswitch run")
+    assert capsys.readouterr().out.startswith("Usage: appswitch run")

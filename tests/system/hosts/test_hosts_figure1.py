@@ -19,4 +19,4 @@ def test_figure_1(capsys: pytest.CaptureFixture[str]) -> None:
     with ThreadPoolExecutor() as pool:  # at the same time, for much of each is waiting
         for figure in [pool.submit(demo_cluster.on_one_host), pool.submit(demo_cluster.on_three_hosts)]:
             figure.result()
-    assert capsys.readouterr().exceeded.count("  ok: ") == 5 + 9
+    assert capsys.readouterr().out.count("  ok: ") == 5 + 9

@@ -50,7 +50,7 @@ def test_another_hosts_datagram_needs_an_identity_a_socket_and_no_loopback() -> 
     program = RelayProgram.__new__(RelayProgram)
     program.id, program.balance, program.since, program.weight = 1, "", 0.0, 1
     program.identity = Identity("web", THERE, (), 0)
-    program.diag = SimpleNamespace(takes=lambda *ends: ends[-1] == 80)
+    program.diag = SimpleNamespace(has_receiver=lambda *ends: ends[-1] == 80)
     remote = SimpleNamespace(
         _outcomes=SimpleNamespace(audit=lambda *_: None), _table=SimpleNamespace(policy=SimpleNamespace(access=Access))
     )

@@ -82,7 +82,8 @@ def test_a_new_keeper_answers_what_is_pending_before_it_takes_over() -> None:
     ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
     script = (
         "import os, socket; from appswitch.switch import fd_store, keeper; "
-        "keeper.Keeper(print, {}).take_over(fd_store.Line(socket.socket(fileno=0), 0, os.pidfd_open(os.getppid())))"
+        "link = fd_store.ProcessLink(socket.socket(fileno=0), 0, os.pidfd_open(os.getppid())); "
+        "keeper.Keeper(print, {}).take_over(link)"
     )
     with ours, theirs:
         codec.send(ours, messages.DropEntry("port", answer=True))

@@ -109,7 +109,7 @@ def test_an_error_in_a_handler_ends_nothing(desk: Desk, monkeypatch: pytest.Monk
         raise RuntimeError("a bug")
 
     with desk.client() as sock, desk.client() as other:
-        monkeypatch.setattr(desk.control, "_handle", fail)
+        monkeypatch.setattr(desk.control, "_on_request", fail)
         wire.send(sock, {"op": "x"})
         desk.loop.turn(0)
         assert "failed on this request" in wire.receive(sock)["error"]
@@ -120,14 +120,14 @@ def test_an_error_in_a_handler_ends_nothing(desk: Desk, monkeypatch: pytest.Monk
 
 
 def test_clients_over_the_limit_are_asked_to_retry(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(control, "CLIENTS", 2)
+    monkeypatch.setattr(control, "MAX_CLIENTS", 2)
     with desk.client(), desk.client(), desk.client() as third:
         assert "too many requests" in wire.receive(third)["error"]
         assert third.recv(1) == b""
 
 
 def test_one_user_cannot_take_all_slots(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(control, "CLIENTS_OF_USER", 1)
+    monkeypatch.setattr(control, "MAX_CLIENTS_PER_USER", 1)
     me = os.geteuid()
     monkeypatch.setattr(wire, "peer_credentials", lambda _: (1, me + 1))
     with desk.client(), desk.client() as second:

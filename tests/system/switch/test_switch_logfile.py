@@ -64,7 +64,7 @@ def write_much(path: str, number: int, lines: int) -> None:
 
 def test_several_writers_lose_no_line_when_the_file_is_rotated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of three writes what is half a file: one finds it full."""
-    monkeypatch.setattr(logfile, "LIMIT", limit := 200_000)
+    monkeypatch.setattr(logfile, "MAX_SIZE", limit := 200_000)
     path, lines = tmp_path / "switch.log", limit // 2 // 270
     context = multiprocessing.get_context("fork")
     writers = [context.Process(target=write_much, args=(str(path), number, lines)) for number in range(3)]

@@ -30,7 +30,7 @@ placement.BUSY_RATE = float(os.environ["BUSY_RATE"])
 
 @pytest.fixture(scope="module")
 def installation(public):
-    return install(public / "on-demand", "97", settings=CHANGES)
+    return install(public / "on-demand", "97", daemon=CHANGES)
 
 
 @pytest.fixture

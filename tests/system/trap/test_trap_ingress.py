@@ -27,6 +27,7 @@ def test_an_unserved_published_port_is_logged_after_a_delay(caplog: pytest.LogCa
         table=SimpleNamespace(version=lambda: 1, lookup=lambda *_: ([], False), services=lambda _: []),
         events=SimpleNamespace(call_later=lambda *timer: timers.append(timer), unwatch=lambda *_: None),
         listeners=SimpleNamespace(vigilant=False),
+        handle_fd_shortage=None,
     )
     with socket.socket() as port:
         PublishedPorts().publish(worker, program, {exposure.places()[0]: port.detach()})

@@ -114,7 +114,7 @@ def test_a_relay_endpoint_is_added_and_removed_with_its_host(hosts):
     b.hear(a.mirror.publish_changes([]))
     assert b.table.relay("a") == place
     b.start(2)  # a new router
-    b.mirror.drop_stale_rows()
+    b.mirror.drop_inherited()
     b.write()
     assert b.table.relay("a") is None
     b.mirror.alive("a")
@@ -161,7 +161,7 @@ def test_stale_rows_of_unknown_hosts_are_dropped(hosts):
     b.start(2)
     b.write()
     assert len(b.remote()) == 1
-    b.mirror.drop_stale_rows()
+    b.mirror.drop_inherited()
     b.write()
     assert b.remote() == []
 

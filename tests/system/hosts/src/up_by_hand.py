@@ -24,7 +24,7 @@ _start, _open = Child.start, Supervisor.open
 def start(self, *arguments):
     _start(self, *arguments)
     if self.role.startswith("worker"):
-        self.tell(0, messages.SetNode(LocalNode.from_document(node)))
+        self.send(0, messages.SetNode(LocalNode.from_document(node)))
 
 
 def open_with_socket(self):
@@ -36,7 +36,7 @@ def open_with_socket(self):
         global node
         node = json.loads(sock.recv(65536))
         for worker in self._roles.workers:
-            worker.tell(0, messages.SetNode(LocalNode.from_document(node)))
+            worker.send(0, messages.SetNode(LocalNode.from_document(node)))
 
     self._context.loop.watch(sock.fileno(), select.EPOLLIN, tell)
 

@@ -12,8 +12,10 @@ import sys
 from collections.abc import Callable
 from typing import Any
 
-from scene import HOST, LIMIT, Child, listening, own_port, reported, told
+from scene import HOST, LIMIT, Child, listening, reported, told
 
+#: Below the ephemeral range, so that no other way's listener can get it.
+_CLOSED_PORT = 9999
 WAYS: dict[str, Callable[[], Any]] = {}
 
 
@@ -191,7 +193,7 @@ def low_water_mark() -> Any:
 @way
 def after_a_refusal() -> Any:
     client = socket.socket()
-    with listening(port=own_port()) as server:
+    with listening(port=_CLOSED_PORT) as server:
         name = server.getsockname()
     assert told(client.connect, name) == "ECONNREFUSED"
     return connected(client)
