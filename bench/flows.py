@@ -16,7 +16,7 @@ from statistics import median
 from appswitch.linux import clock
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.table.flows import Recorder
 

@@ -59,7 +59,7 @@ static Object watch_handshake(const struct attempt *attempt, Object end, int our
     SET(handshake, rows, attempt->rows);
     SET(handshake, end, end);
     SET(handshake, inode, unsigned_integer(status.st_ino));
-    SET(handshake, began, unsigned_integer(attempt->started_at));
+    SET(handshake, timestamp, unsigned_integer(attempt->started_at));
     SET(handshake, started, keep(PyFloat_FromDouble(now())));
     SET(handshake, waiter, Py_None);
     SET(handshake, fd, integer(-1));
@@ -143,7 +143,7 @@ static void finish(void *argument)
         .family = (int)GET_INT(end, family),
         .reach = GET(handshake, reach),
         .row = item(GET(handshake, rows), 0),
-        .started_at = as_unsigned(GET(handshake, began)),
+        .started_at = as_unsigned(GET(handshake, timestamp)),
         .note.kind = REMOTE,
     };
     call_unpark(waiter);

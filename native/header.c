@@ -24,7 +24,7 @@ static Object hash(Object start, Object data)
     return C_METHOD(state, digest);
 }
 
-/* Compute the MAC as Key.mac() does. */
+/* Compute the MAC as HeaderKey.mac() does. */
 static void authenticate(uint8_t mac[MAC_SIZE], Object ring, const uint8_t *data, size_t size)
 {
     Object key = GET(ring, first);

@@ -50,12 +50,12 @@
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
     CLASS(Peer) X(_next_check_at) X(_lost) X(_plain_until) X(unanswered) \
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
-    CREATED(Handshake) X(began) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
+    CREATED(Handshake) X(timestamp) X(call) X(end) X(fd) X(inode) X(owner) X(process) X(program) X(reach) X(rows) \
         X(started) X(waiter) \
     CLASS(RemoteConnects) X(_by_cookie) \
     CLASS(Sender) X(_counters) X(_id) \
     CLASS(KeyRing) X(first) \
-    CLASS(Key) X(inner) X(outer) \
+    CLASS(HeaderKey) X(inner) X(outer) \
     CLASS(HASH) X(copy) X(digest) X(update) \
     CLASS(Windows) X(add) \
     CLASS(Arrivals) X(admit) X(deliver) X(take) \

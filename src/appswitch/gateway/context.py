@@ -27,10 +27,7 @@ from appswitch.table.store import Table
 
 
 class Context:
-    """The gateway's shared state. Creating it raises the process's limit of open files to the hard limit.
-
-    Released switches import this class by name, so it must not be renamed.
-    """
+    """The gateway's shared state. Creating it raises the process's limit of open files to the hard limit."""
 
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters

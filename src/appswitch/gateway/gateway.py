@@ -40,11 +40,8 @@ from appswitch.table.policy import CUT
 _RETRY_INTERVAL, _MAX_REPORTED_PROBLEMS = 1.0, 256
 
 
-class Process:
-    """Connects the gateway's parts, and reacts to the supervisor's messages and to changes of the service table.
-
-    Released switches import this class by name, so it must not be renamed.
-    """
+class GatewayProcess:
+    """Connects the gateway's parts, and reacts to the supervisor's messages and to changes of the service table."""
 
     def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
         self._control, self._context, self._loop = control, context, context.loop

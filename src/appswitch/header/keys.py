@@ -15,7 +15,7 @@ def _expand(key: bytes, info: bytes) -> bytes:
     return hmac.digest(key, info + b"\1", "sha256")
 
 
-class Key:
+class HeaderKey:
     """A key for HMAC-SHA256 (RFC 2104), truncated to 16 bytes (section 5). `id` identifies the key in a header."""
 
     __slots__ = ("_hmac", "id", "inner", "outer")
@@ -42,9 +42,9 @@ class KeyRing:
         """`keys` are random secrets used only for headers. Raises ValueError if there is none, or a short one."""
         if not keys or any(len(key) < KEY_SIZE for key in keys):
             raise ValueError(f"a key for headers has {KEY_SIZE} bytes or more, and there is one at least")
-        prepared = [Key(key) for key in keys]
+        prepared = [HeaderKey(key) for key in keys]
         self.first = prepared[0]
-        self._by_id: dict[bytes, list[Key]] = {}
+        self._by_id: dict[bytes, list[HeaderKey]] = {}
         for each in prepared:
             self._by_id.setdefault(each.id, []).append(each)
 

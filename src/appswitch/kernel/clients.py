@@ -26,7 +26,7 @@ from appswitch.model.health import COMMAND
 from appswitch.model.identity import Identity
 from appswitch.model.routing import egress
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.decision import Decision, Reach
+from appswitch.model.routing.results import Decision, Reach
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service
 from appswitch.peer.egress_gateways import EgressGateways

@@ -12,9 +12,9 @@ from appswitch.kernel.hooks import Hooks
 from appswitch.model import flow as flows
 from appswitch.model.address import unpack
 from appswitch.model.flow import Flow
-from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import where
+from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
 from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table

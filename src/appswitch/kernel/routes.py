@@ -18,7 +18,7 @@ from appswitch.model.policy.party import outsider
 from appswitch.model.policy.rules import ALLOW, DENY
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.decision import Decision, Deny, Reach, Refuse
+from appswitch.model.routing.results import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
 Span = tuple[bytes, bytes]

@@ -11,7 +11,7 @@ from typing import NamedTuple
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.policy.groups import Verdict
-from appswitch.model.routing.decision import ByEngine, ByGateway, Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, UDP, Service
 from appswitch.model.states import OPEN
 

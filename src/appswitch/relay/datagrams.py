@@ -26,8 +26,8 @@ from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import must_leave, undrained
-from appswitch.model.routing.decision import ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.routing.resolve import where
+from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity

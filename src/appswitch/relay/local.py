@@ -6,7 +6,7 @@ import struct
 from random import Random
 from typing import TYPE_CHECKING
 
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowTable, Hop, Rewrite, UdpFlow, free_port
 from appswitch.relay.loopback import Loopback

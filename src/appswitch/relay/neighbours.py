@@ -6,7 +6,7 @@ import time
 
 from appswitch.model.address import is_loopback, is_v4, pack
 from appswitch.model.containers import sandbox
-from appswitch.model.routing.decision import ByEngine, Deny, Direct
+from appswitch.model.routing.results import ByEngine, Deny, Direct
 from appswitch.model.routing.route import NO_GATEWAY
 from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram

@@ -11,7 +11,7 @@ from functools import partial
 
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
-from appswitch.model.routing.decision import Deny
+from appswitch.model.routing.results import Deny
 from appswitch.relay import packets
 from appswitch.relay.packets import ICMP, Packet, Reason
 from appswitch.relay.program import PacketWriter, RelayProgram

@@ -5,8 +5,8 @@ from __future__ import annotations
 from appswitch.linux import clock
 from appswitch.model.address import unpack
 from appswitch.model.flow import NO_OWNER, Flow, reached, refusal_reason
-from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
 from appswitch.model.routing.resolve import where
+from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, table_form
 from appswitch.relay.program import RelayProgram

@@ -21,8 +21,8 @@ from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import FAILING
-from appswitch.model.routing.decision import Reach
 from appswitch.model.routing.resolve import arrives
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import UDP, PeerEndpoint, Service, program_of
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity

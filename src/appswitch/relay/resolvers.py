@@ -14,7 +14,7 @@ from appswitch.dns.inquiries import Send
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
-from appswitch.model.routing.decision import Deny
+from appswitch.model.routing.results import Deny
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.program import RelayProgram

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.containers import sandbox
-from appswitch.model.routing.decision import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import UDP
 from appswitch.relay import packets

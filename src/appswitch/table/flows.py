@@ -19,7 +19,7 @@ from appswitch.linux.clock import now
 from appswitch.linux.storage import reserve
 from appswitch.model import flow as model
 from appswitch.model.flow import ALLOWED, VERDICTS, Flow
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.table import history
 from appswitch.table.history import MAX_VALUE, VALUE_BITS, Layout, Reading

@@ -12,8 +12,8 @@ from appswitch.model.flow import REFUSED, Flow, to_instance
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
-from appswitch.model.routing.decision import Audited, ByEngine, Decision, Deny, Leave, Refuse
 from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, Leave, Refuse
 from appswitch.model.service import Service
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table

@@ -9,9 +9,9 @@ from appswitch.linux.routes import is_routed
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.decision import Decision
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.routing.resolve import where
+from appswitch.model.routing.results import Decision
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, Service
 from appswitch.table.store import Table

@@ -18,14 +18,14 @@ from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
 import lmdb
 
 from appswitch.header import connection
-from appswitch.header.keys import Key, KeyRing
+from appswitch.header.keys import HeaderKey, KeyRing
 from appswitch.header.window import Windows
 from appswitch.linux import epoll, seccomp, sockaddr
 from appswitch.linux.view import view
 from appswitch.model.address import pack
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import Party
-from appswitch.model.routing import decision
+from appswitch.model.routing import results
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.hosts import Hosts, Peer
@@ -60,7 +60,7 @@ Call = seccomp.Call
 End = ends.End
 Handshake = handshakes.Handshake
 Note = handoff.Note
-Reach = decision.Reach
+Reach = results.Reach
 WaitingCall = waiting_calls.WaitingCall
 
 #: The classes that native/names.h lists, for `verify`.
@@ -68,7 +68,7 @@ CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, End, Listeners,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
-    handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, Key,
+    handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,

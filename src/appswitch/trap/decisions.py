@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.decision import Decision
+from appswitch.model.routing.results import Decision
 from appswitch.model.routing.route import Caller
 from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table

@@ -16,7 +16,7 @@ from typing import Final
 
 from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT
 from appswitch.table.ends import End
@@ -32,8 +32,8 @@ SLOW_AFTER, _CHECK_INTERVAL = 0.25, 0.5
 class Handshake:
     """A TCP handshake in progress with the first of `rows`. The program already has the socket.
 
-    `began` is the flow's timestamp, and `started` is monotonic time. For a blocking connect(), `waiter` is the parked
-    call and `fd` is our copy of the socket. Otherwise they are None and -1.
+    `timestamp` is the flow's start time, and `started` is monotonic time. For a blocking connect(), `waiter` is the
+    parked call and `fd` is our copy of the socket. Otherwise they are None and -1.
     """
 
     owner: Handshakes
@@ -44,7 +44,7 @@ class Handshake:
     rows: Sequence[Service]
     end: End
     inode: int
-    began: int
+    timestamp: int
     started: float
     waiter: WaitingCall | None
     fd: int

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple
 from appswitch.model.address import is_loopback
 from appswitch.model.health import COMMAND
 from appswitch.model.routing import balance
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer
 from appswitch.peer.hosts import Hosts

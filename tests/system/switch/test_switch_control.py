@@ -14,7 +14,7 @@ from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor import control
-from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlConnection, ControlServer
+from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlClient, ControlServer
 
 
 class Desk:
@@ -23,14 +23,14 @@ class Desk:
     def __init__(self, path: str) -> None:
         self.path = path
         self.loop = SupervisorLoop()
-        self.late: list[ControlConnection] = []
-        self.gone: list[ControlConnection] = []
+        self.late: list[ControlClient] = []
+        self.gone: list[ControlClient] = []
         self.asked: list[wire.Message] = []
         listener = control.listen(path, 0o600, None)
         self.control = ControlServer(self.loop, self._handle, self.late.append, self.gone.append)
         self.control.open(listener)
 
-    def _handle(self, client: ControlConnection, message: wire.Message) -> None:
+    def _handle(self, client: ControlClient, message: wire.Message) -> None:
         self.asked.append(message)
         if "error" in message:
             raise SwitchError(message["error"])

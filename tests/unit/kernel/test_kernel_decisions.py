@@ -13,8 +13,8 @@ from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.rule_index import RuleIndex, compile_rules
 from appswitch.model.policy.rules import Rule, Selector
 from appswitch.model.policy.verdict import Access, Policy
-from appswitch.model.routing.decision import ByGateway, Direct
 from appswitch.model.routing.egress import Virtual, virtual_spans
+from appswitch.model.routing.results import ByGateway, Direct
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP
 from appswitch.model.states import UP

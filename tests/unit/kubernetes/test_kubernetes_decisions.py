@@ -20,7 +20,7 @@ from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import MAX_LEASE, ClusterIp, Translate
-from appswitch.model.routing.decision import ByEngine, Deny, Direct, Refuse
+from appswitch.model.routing.results import ByEngine, Deny, Direct, Refuse
 
 Object = dict[str, Any]
 KEY = "10.96.0.1 80"

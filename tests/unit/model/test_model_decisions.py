@@ -11,8 +11,8 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy import groups
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.decision import Deny, Reach, Refuse
 from appswitch.model.routing.resolve import arrives, resolve
+from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import SLOW, STALLED, UP
 

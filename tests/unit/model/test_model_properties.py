@@ -13,8 +13,8 @@ from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.policy import groups
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.balance import METHODS
-from appswitch.model.routing.decision import Reach, Refuse
 from appswitch.model.routing.resolve import resolve, where
+from appswitch.model.routing.results import Reach, Refuse
 from appswitch.model.service import Service
 
 # So few addresses and names that names collide and users meet all the time.

@@ -16,7 +16,7 @@ from appswitch.model.identity import Identity, Tags
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.decision import Audited, ByEngine, Deny, Reach
+from appswitch.model.routing.results import Audited, ByEngine, Deny, Reach
 from appswitch.model.service import Service
 from appswitch.model.states import DOWN, OPEN
 

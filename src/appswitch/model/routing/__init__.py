@@ -1,6 +1,6 @@
 """Decides where a connection or a UDP conversation goes.
 
-`route.route` makes the whole decision, and returns one of the types in `decision`. It uses `resolve` for virtual IPs,
+`route.route` makes the whole decision, and returns one of the types in `results`. It uses `resolve` for virtual IPs,
 `containers.sandbox` for engines' addresses, and `egress` for the addresses that never leave the host. `table.routes`
 gathers its inputs. Workers, the relay, the kernel generator and `appswitch resolve` only execute or print the result.
 

@@ -17,7 +17,6 @@ from appswitch.model.states import HEALTHY, OPEN, SLOW, STALLED
 ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH = METHODS = ProgramSpec.balance.choices
 #: These take this host's instances first.
 _NEAR_FIRST = (ROUND_ROBIN, RANDOM)
-WEIGHT_MOST = ProgramSpec.weight.maximum
 _GOLDEN = (math.sqrt(5) - 1) / 2
 
 Connections = Callable[[Service], int]

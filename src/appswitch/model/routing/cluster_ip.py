@@ -10,7 +10,7 @@ from typing import NamedTuple
 from appswitch.model.address import is_v4, pack
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.flow import NO_LISTENER
-from appswitch.model.routing.decision import ByEngine, Decision, Deny, Refuse
+from appswitch.model.routing.results import ByEngine, Decision, Deny, Refuse
 
 #: A larger Service is left to kube-proxy.
 MAX_ENDPOINTS = 2000

@@ -10,7 +10,7 @@ from appswitch.model.identity import Identity, link_local, vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.decision import Audited, Deny, Reach, Refuse
+from appswitch.model.routing.results import Audited, Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 
@@ -45,8 +45,8 @@ def resolve(
         return Deny(verdicts[0].rule, instances[0].label or show(vip, port), verdicts[0].line)
     if not own:  # what a drained application says to itself goes on
         allowed = balance.usable(allowed)
-    kept = set(map(id, allowed))
-    verdicts = [verdict for row, verdict in zip(instances, verdicts, strict=True) if id(row) in kept]
+    allowed_ids = set(map(id, allowed))
+    verdicts = [verdict for row, verdict in zip(instances, verdicts, strict=True) if id(row) in allowed_ids]
     source = shown if own else client.source_for(shown)
     if is_loopback(shown):
         source = loopback_like(shown)  # 127.0.0.1 for all of 127/8, as the kernel has it

@@ -16,9 +16,9 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.decision import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import resolve
+from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
 from appswitch.model.service import UDP, Service
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)

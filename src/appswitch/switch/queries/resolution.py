@@ -19,7 +19,7 @@ from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip
-from appswitch.model.routing.decision import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import TCP, Service
 from appswitch.peer.egress_gateways import EgressGateways

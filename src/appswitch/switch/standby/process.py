@@ -25,7 +25,7 @@ from appswitch.control import wire
 from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups, device, procfs, program_cgroup, signalfd
 from appswitch.model.flow import NO_LISTENER
-from appswitch.model.routing.decision import Refuse
+from appswitch.model.routing.results import Refuse
 from appswitch.relay import packets
 from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix

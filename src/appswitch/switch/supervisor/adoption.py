@@ -39,7 +39,7 @@ _TIMEOUT = 30.0
 
 def leave_programs(context: SupervisorContext) -> None:
     """Start a standby process if programs still run. Call it after the workers have exited."""
-    store_items, run_dir = context.keeper.kept, context.run_dir
+    store_items, run_dir = context.keeper.stored, context.run_dir
     if "standby" in store_items or not running(store_items):
         return
     context.keeper.put("standby", {})  # so that the next supervisor starts no second one, should this one die
@@ -57,7 +57,7 @@ def leave_programs(context: SupervisorContext) -> None:
 
 def _capture(context: SupervisorContext) -> tuple[Snapshot, list[RunDir | None]]:
     """Return a snapshot, and the run directories to try for the standby. None stands for a temporary directory."""
-    store_items, run_dir = context.keeper.kept, context.run_dir
+    store_items, run_dir = context.keeper.stored, context.run_dir
     if paths.is_lock(run_dir, store_items["lock"].fds[0]):
         with suppress(OSError, lmdb.Error), closing(Table(run_dir.table, readonly=True)) as table:
             return Snapshot.capture(store_items, run_dir, table), [run_dir, None]
@@ -66,9 +66,9 @@ def _capture(context: SupervisorContext) -> tuple[Snapshot, list[RunDir | None]]
 
 def _close_host_ports(context: SupervisorContext) -> None:
     """Close the host ports now: the keeper's copies stay open a moment longer, and would block the next switch."""
-    for entry in entries_of(context.keeper.kept):
+    for entry in entries_of(context.keeper.stored):
         published_ports.release(entry, ())
-    for item in with_prefix(context.keeper.kept, "worker/").values():
+    for item in with_prefix(context.keeper.stored, "worker/").values():
         for fd in item.fds[1:2]:
             real_port.close(os.dup(fd))
 

@@ -45,25 +45,25 @@ class ApiSockets:
         self._keeper.put(_METRICS, {"address": address}, [listener.detach()])
         log.info("metrics are at http://%s/metrics", address)
 
-    def add_metrics(self, client: control.ControlConnection, request: ServeMetrics) -> None:
+    def add_metrics(self, client: control.ControlClient, request: ServeMetrics) -> None:
         """Handle `up --metrics` for a running switch. Raises SwitchError if it is refused."""
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can open a port for its metrics")
         if (address := listen_address.canonical(request.address)) is None:
             raise malformed("`address` is not a listen address")
-        if _METRICS not in self._keeper.kept:
+        if _METRICS not in self._keeper.stored:
             self.bind_metrics(address)
             if self._pid:
                 os.kill(self._pid, signal.SIGTERM)  # the next API process serves both listeners
             else:
                 self._watch()
-        elif (current := self._keeper.kept[_METRICS].document["address"]) != address:
+        elif (current := self._keeper.stored[_METRICS].document["address"]) != address:
             raise SwitchError(f"the switch serves its metrics at {current}: stop it to choose another address")
         self._control.reply(client, {"ok": True})
 
     def open(self) -> None:
         """Start listening. The control socket must exist, because the API socket copies its mode and group."""
-        if _API not in self._keeper.kept:
+        if _API not in self._keeper.stored:
             try:
                 self._keeper.put(_API, {}, [self._listen().detach()])
             except (OSError, SwitchError) as error:
@@ -88,7 +88,7 @@ class ApiSockets:
         return control.listen(self._run_dir.api, stat.S_IMODE(control_stat.st_mode), gid)
 
     def _listeners(self) -> dict[str, int]:
-        return {key: self._keeper.kept[key].fds[0] for key in (_API, _METRICS) if key in self._keeper.kept}
+        return {key: self._keeper.stored[key].fds[0] for key in (_API, _METRICS) if key in self._keeper.stored}
 
     def _watch(self) -> None:
         # Edge-triggered, so that a failed fork is retried only when the next client connects.

@@ -39,7 +39,7 @@ class Children:
     ) -> None:
         self._loop, self._on_start, self._on_message, self._should_restart = loop, on_start, on_message, should_restart
         self._forks, self._keeper = forks, keeper
-        stored = keeper.kept["staff"].document if "staff" in keeper.kept else {}
+        stored = keeper.stored["staff"].document if "staff" in keeper.stored else {}
         #: The monotonic time at which the switch started. It is stored under the key "staff".
         self.started_at: float = stored.get("started", time.monotonic())
         self._pids = PidRing(stored.get("pids", 0))

@@ -32,7 +32,7 @@ from appswitch.switch.membership import Membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import drained_hosts
 from appswitch.table.store import Table
@@ -71,10 +71,8 @@ class Cluster:
         #: A join or a leave is in progress.
         self.pending = False
         self._timeout = Timer(context.loop, self._on_timeout)
-        self._waiting: list[ControlConnection] = []
-        self._forwarded: dict[
-            int, ControlConnection
-        ] = {}  # clients that wait for the router's reply, by request number
+        self._waiting: list[ControlClient] = []
+        self._forwarded: dict[int, ControlClient] = {}  # clients that wait for the router's reply, by request number
         self._number = itertools.count()
         #: Called with the label of a cluster that this host creates.
         self.on_founded: Callable[[str], None] = lambda label: None
@@ -88,7 +86,7 @@ class Cluster:
     @property
     def _network(self) -> IPv4Network:
         """The range of this switch's virtual IPs."""
-        return IPv4Network(self._keeper.kept["settings"].document["network"])
+        return IPv4Network(self._keeper.stored["settings"].document["network"])
 
     # Joining and leaving
 
@@ -110,7 +108,7 @@ class Cluster:
 
     def resume(self) -> None:
         """Restore the previous supervisor's membership, if it had one."""
-        item = self._keeper.kept.get("cluster")
+        item = self._keeper.stored.get("cluster")
         if item is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self._node = LocalNode.from_document(item.document["node"])
@@ -137,26 +135,26 @@ class Cluster:
     def _with_host_state(self, member: Membership) -> Membership:
         with closing(Table(self._run_dir.table)) as table:
             drained = states.DRAIN in table.marks.of(states.HOST)
-        options = self._keeper.kept["settings"].document.get("options", {})
+        options = self._keeper.stored["settings"].document.get("options", {})
         return replace(member, drained=drained, options=membership.saved_options(options))
 
     def problems(self) -> tuple[str, ...]:
         """Return the warnings for `status`."""
         return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
 
-    def join(self, client: ControlConnection, request: JoinCluster) -> None:
+    def join(self, client: ControlClient, request: JoinCluster) -> None:
         self._check_ready(client)
         self._join(ClusterSpec.from_request(request.cluster), rejoin=request.rejoin)
         self._waiting.append(self._hold(client))
         if not self.pending:
             self._finish(None)
 
-    def leave(self, client: ControlConnection, request: LeaveCluster) -> None:
+    def leave(self, client: ControlClient, request: LeaveCluster) -> None:
         self._check_ready(client)
         self._leave(force=request.force)
         self._waiting.append(self._hold(client))
 
-    def send_token(self, client: ControlConnection, _: GetToken) -> None:
+    def send_token(self, client: ControlClient, _: GetToken) -> None:
         self._check_owner(client)
         if self.membership is not None and self.membership.secure:
             self.manage_trust(client, ManageTrust(action="token"))
@@ -164,25 +162,25 @@ class Cluster:
             self._control.reply(client, {"ok": True, "result": self._token()})
             self._control.drop(client)
 
-    def manage_trust(self, client: ControlConnection, request: ManageTrust) -> None:
+    def manage_trust(self, client: ControlClient, request: ManageTrust) -> None:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()
         self._forwarded[number := next(self._number)] = self._hold(client)
         self._children.send(self.router, 0, messages.TrustRequest(number, request.message()))
 
-    def _check_owner(self, client: ControlConnection) -> None:
+    def _check_owner(self, client: ControlClient) -> None:
         if client.uid not in (0, os.geteuid()):
             raise SwitchError(
                 f"the switch in {self._run_dir} is user {os.geteuid()}'s: only that user and root may do this"
             )
 
-    def _check_ready(self, client: ControlConnection) -> None:
+    def _check_ready(self, client: ControlClient) -> None:
         self._check_owner(client)
         if self.pending or self._leaving:
             raise SwitchError("the switch is joining or leaving a cluster: try again in a moment")
 
-    def _hold(self, client: ControlConnection) -> ControlConnection:
+    def _hold(self, client: ControlClient) -> ControlClient:
         """Exempt the client from the control socket's timeout until the router has answered."""
         self._control.release(client)
         client.busy = True
@@ -251,7 +249,7 @@ class Cluster:
         if not self.router.alive:
             raise SwitchError("the router is restarting: try again in a moment")
 
-    def manage_keys(self, client: ControlConnection, request: ManageKeys) -> None:
+    def manage_keys(self, client: ControlClient, request: ManageKeys) -> None:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()

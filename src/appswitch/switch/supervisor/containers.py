@@ -12,12 +12,12 @@ from appswitch.control.requests import RegisterProgram, ServeContainer
 from appswitch.model.containers.container import Container
 from appswitch.switch import container_runtime, published_ports
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.sandboxes import SandboxTracker
 
 
 def serve_runtime(
-    context: SupervisorContext, sandboxes: SandboxTracker, client: ControlConnection, request: ServeContainer
+    context: SupervisorContext, sandboxes: SandboxTracker, client: ControlClient, request: ServeContainer
 ) -> None:
     """Pass the connection of `appswitch-runc` to a new process. Raises SwitchError if it is refused."""
     _check_root(client)
@@ -40,7 +40,7 @@ def serve_runtime(
     context.control.drop(client)
 
 
-def process_of(client: ControlConnection, request: RegisterProgram) -> tuple[int, Container | None]:
+def process_of(client: ControlClient, request: RegisterProgram) -> tuple[int, Container | None]:
     """Return the process ID and container of a `register` request. Raises SwitchError if it is refused."""
     if request.container is None:
         return client.pid, None
@@ -52,6 +52,6 @@ def process_of(client: ControlConnection, request: RegisterProgram) -> tuple[int
     raise SwitchError("the request's container is malformed: start it through its engine")
 
 
-def _check_root(client: ControlConnection) -> None:
+def _check_root(client: ControlClient) -> None:
     if client.uid != 0 or os.geteuid() != 0:
         raise SwitchError("containers need an engine and a switch that run as root: rootless ones are not served")

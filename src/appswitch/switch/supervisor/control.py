@@ -28,7 +28,7 @@ MAX_CLIENTS, MAX_CLIENTS_PER_USER = 1024, 128
 _ACCEPT_RETRY_DELAY = 1.0
 
 
-class ControlConnection:
+class ControlClient:
     """One connection. `entry` is the program that it has registered, and `busy` is set while it awaits a reply."""
 
     __slots__ = ("busy", "entry", "fds", "incoming", "is_launcher", "pid", "sock", "uid")
@@ -70,16 +70,16 @@ class ControlServer:
     def __init__(
         self,
         loop: SupervisorLoop,
-        on_request: Callable[[ControlConnection, wire.Message], None],
-        on_timeout: Callable[[ControlConnection], None],
-        on_close: Callable[[ControlConnection], None],
+        on_request: Callable[[ControlClient, wire.Message], None],
+        on_timeout: Callable[[ControlClient], None],
+        on_close: Callable[[ControlClient], None],
     ) -> None:
         self._loop = loop
         self._listener: socket.socket | None = None
         self._on_request, self._report_timeout, self._on_close = on_request, on_timeout, on_close
         self._uid = os.geteuid()
         #: Maps each client to the ID of its timeout.
-        self._clients: dict[ControlConnection, int] = {}
+        self._clients: dict[ControlClient, int] = {}
         self._acceptor: Acceptor | None = None
 
     def open(self, listener: socket.socket) -> None:
@@ -91,40 +91,40 @@ class ControlServer:
         )
         self._acceptor.start()
 
-    def __contains__(self, client: ControlConnection) -> bool:
+    def __contains__(self, client: ControlClient) -> bool:
         return client in self._clients
 
-    def _on_timeout(self, client: ControlConnection) -> None:
+    def _on_timeout(self, client: ControlClient) -> None:
         self._report_timeout(client)
         self.drop(client)
 
-    def reset_timeout(self, client: ControlConnection) -> None:
+    def reset_timeout(self, client: ControlClient) -> None:
         """Restart the client's timeout."""
         self._loop.cancel(self._clients.get(client, 0))
         self._clients[client] = self._loop.call_later(CLIENT_TIMEOUT, partial(self._on_timeout, client))
 
-    def reply(self, client: ControlConnection, reply: wire.Message) -> bool:
+    def reply(self, client: ControlClient, reply: wire.Message) -> bool:
         """Send a reply, and return whether it fit. Replies are small, so only a client that never reads has no room."""
         return self.send(client, wire.encode(reply))
 
-    def send(self, client: ControlConnection, data: bytes) -> bool:
+    def send(self, client: ControlClient, data: bytes) -> bool:
         """Send a reply that is already encoded, and return whether it fit."""
         try:
             return client.sock.send(data, socket.MSG_NOSIGNAL | socket.MSG_DONTWAIT) == len(data)
         except OSError:
             return False
 
-    def refuse(self, client: ControlConnection, reason: str) -> None:
+    def refuse(self, client: ControlClient, reason: str) -> None:
         """Send an error and close the connection."""
         self.reply(client, {"ok": False, "error": reason})
         self.drop(client)
 
-    def drop(self, client: ControlConnection) -> None:
+    def drop(self, client: ControlClient) -> None:
         """Close the connection."""
         if self.release(client):
             self._loop.close_later([client.sock.detach()])
 
-    def release(self, client: ControlConnection) -> bool:
+    def release(self, client: ControlClient) -> bool:
         """Stop managing the connection but leave it open. Return False if it was already released."""
         if client not in self._clients:
             return False
@@ -154,7 +154,7 @@ class ControlServer:
     def _on_accept(self, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
         sock.setblocking(False)
-        client = ControlConnection(sock)
+        client = ControlClient(sock)
         if self._is_over_limit(client.uid):
             self.reply(client, {"ok": False, "error": "the switch has too many requests at once: try again"})
             sock.close()
@@ -169,7 +169,7 @@ class ControlServer:
             return False
         return Counter(client.uid for client in self._clients)[uid] >= MAX_CLIENTS_PER_USER
 
-    def _on_client(self, client: ControlConnection, _: int) -> None:
+    def _on_client(self, client: ControlClient, _: int) -> None:
         try:
             client.incoming.receive(client.sock)
             request = client.incoming.take()

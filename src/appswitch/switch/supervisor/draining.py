@@ -24,7 +24,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import stopping
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
@@ -42,7 +42,7 @@ class Draining:
         self._stopping: set[int] = set()
         self.stopped: list[int] = []
 
-    def handle(self, client: ControlConnection, drain: Drain) -> None:
+    def handle(self, client: ControlClient, drain: Drain) -> None:
         """Apply the request, and reply with the new state of the selected programs. Raises SwitchError if it fails.
 
         With `list_skipped`, the reply has a row {"skipped": reason} for each program of another user.

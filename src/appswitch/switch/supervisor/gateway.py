@@ -30,15 +30,15 @@ class GatewayLink:
 
     def _on_first_splice(self, _events: int) -> None:
         self._loop.forget(self._queue()[1])
-        if self._keeper.kept.keys().isdisjoint(("end", "way")):
+        if self._keeper.stored.keys().isdisjoint(("end", "way")):
             self._children.start(self._child)
 
     def _queue(self) -> list[int]:
         """Return the workers' and the gateway's end of the splice queue, which survives a restart of either."""
-        if _QUEUE not in self._keeper.kept:
+        if _QUEUE not in self._keeper.stored:
             pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
             self._keeper.put(_QUEUE, {}, [end.detach() for end in pair])
-        return self._keeper.kept[_QUEUE].fds
+        return self._keeper.stored[_QUEUE].fds
 
     def on_worker_start(self, worker: Child) -> None:
         self._children.send(worker, 0, messages.SpliceQueue(self._queue()[0]))
@@ -46,24 +46,24 @@ class GatewayLink:
     def resume(self) -> None:
         """Let the previous supervisor's gateway finish its connections, instead of waiting for its exit."""
         key = f"child/{self._child.role}"
-        if (item := self._keeper.kept.get(key)) is not None:
+        if (item := self._keeper.stored.get(key)) is not None:
             self._keeper.put(f"{_FORMER}{item.document['pid']}", {}, item.fds[:1])
             self._keeper.drop(key)
             self._loop.close_later(item.fds[1:])
-        for pid, item in with_prefix(self._keeper.kept, _FORMER).items():
+        for pid, item in with_prefix(self._keeper.stored, _FORMER).items():
             self._loop.watch(item.fds[0], select.EPOLLIN, partial(self._drop, _FORMER + pid))
 
     def former_pids(self) -> list[int]:
         """Return the process IDs of the former gateways."""
-        return [int(pid) for pid in with_prefix(self._keeper.kept, _FORMER)]
+        return [int(pid) for pid in with_prefix(self._keeper.stored, _FORMER)]
 
     def kill_former(self) -> None:
-        for item in with_prefix(self._keeper.kept, _FORMER).values():
+        for item in with_prefix(self._keeper.stored, _FORMER).values():
             kill(item.fds[0])
 
     def on_gateway_start(self) -> None:
         self._children.send(self._child, 0, messages.SpliceQueue(self._queue()[1]))
-        for key, item in with_prefix(self._keeper.kept, _PORT).items():
+        for key, item in with_prefix(self._keeper.stored, _PORT).items():
             self._children.send(self._child, 0, messages.Keep(key, item.fds))
         self._children.send(self._child, 0, messages.StartGateway())
 
@@ -73,6 +73,6 @@ class GatewayLink:
             self._keeper.put(_PORT + message.key, {}, message.fds)
 
     def _drop(self, key: str, _events: int = 0) -> None:
-        if (item := self._keeper.kept.get(key)) is not None:
+        if (item := self._keeper.stored.get(key)) is not None:
             self._keeper.drop(key)
             self._loop.close_later(item.fds)

@@ -21,7 +21,7 @@ from appswitch.switch.supervisor import containers, settings_request
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.draining import Draining
 from appswitch.switch.supervisor.launch_requests import LaunchRequests
 from appswitch.switch.supervisor.node_agent import NodeAgent
@@ -33,7 +33,7 @@ from appswitch.switch.supervisor.upgrade import Upgrader
 from appswitch.table.store import Table
 
 R = TypeVar("R", bound=ControlRequest)
-HandlerTable = dict[type[ControlRequest], Callable[[ControlConnection, Any], None]]
+HandlerTable = dict[type[ControlRequest], Callable[[ControlClient, Any], None]]
 
 
 def handler_table(
@@ -53,7 +53,7 @@ def handler_table(
     handlers: HandlerTable = {}
     launches, processes = LaunchRequests(context, programs), QueryProcesses(context.control, view, context.forks)
 
-    def on(kind: type[R], handler: Callable[[ControlConnection, R], None]) -> None:
+    def on(kind: type[R], handler: Callable[[ControlClient, R], None]) -> None:
         handlers[kind] = handler
 
     def forked(kind: type[R], answer: Callable[[View, R], object]) -> None:
@@ -115,7 +115,7 @@ def _read_table(answer: Callable[[View, Table, R], object], view: View, request:
         return answer(view, table, request)
 
 
-def _send_capabilities(context: SupervisorContext, client: ControlConnection, _: requests.GetCapabilities) -> None:
+def _send_capabilities(context: SupervisorContext, client: ControlClient, _: requests.GetCapabilities) -> None:
     result = {"version": __version__, "capabilities": capabilities.CURRENT}
     context.control.reply(client, {"ok": True, "result": result})
 

@@ -34,7 +34,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds and microseconds that a send may block (SO_SNDTIMEO).
 _SEND_TIMEOUT = struct.pack("@ll", 1, 0)
-#: Bytes of queued messages, if the host allows so many. An executed keeper can take seconds to start reading.
+#: Bytes of queued messages, if the host allows that. An executed keeper can take seconds to start reading.
 _SEND_BUFFER = 4 << 20
 #: Seconds for the keeper to confirm that it has closed its copies.
 _REPLY_TIMEOUT = 3.0
@@ -51,13 +51,13 @@ class KeeperLink:
     def __init__(
         self,
         loop: SupervisorLoop,
-        kept: FdStore,
+        stored: FdStore,
         link: ProcessLink,
         run_keeper: Callable[[FdStore, ProcessLink], None],
         forks: Forks,
     ) -> None:
         self._loop, self._keeper_main, self._forks = loop, run_keeper, forks
-        self.kept = kept
+        self.stored = stored
         self._link: ProcessLink | None = None
         self._dropping: dict[str, list[Callable[[], None]]] = {}
         self._backoff = RestartBackoff(ready_at=time.monotonic())
@@ -79,7 +79,7 @@ class KeeperLink:
     @property
     def restarts(self) -> int:
         """How often a process of the switch was restarted."""
-        item = self.kept.get("restarts")
+        item = self.stored.get("restarts")
         return item.document["count"] if item is not None else 0
 
     def count_restart(self) -> None:
@@ -93,12 +93,12 @@ class KeeperLink:
 
     def put(self, key: str, document: dict[str, Any], fds: Iterable[int] = ()) -> None:
         """Store a document and copies of descriptors. The caller closes its own, after `drop` or another `put`."""
-        item = self.kept[key] = StoredItem(document, list(fds))
+        item = self.stored[key] = StoredItem(document, list(fds))
         self.send(messages.Put(key, document, item.fds))
 
     def drop(self, key: str, then: Callable[[], None] | None = None) -> None:
         """Remove an item, and call `then` when the keeper's copies are closed."""
-        self.kept.pop(key, None)
+        self.stored.pop(key, None)
         if then is not None and self._link is not None:
             self._dropping.setdefault(key, []).append(then)
             if not self._reply_timeout.pending:
@@ -215,13 +215,13 @@ class KeeperLink:
         if has_changed := installation.has_changed():
             log.warning("AppSwitch has changed in %s: to load it, run `appswitch up --upgrade`", installation.PATH)
         # Until the switch is up, the stored settings lack those that only its first start needs.
-        self._was_executed = may_execute and not has_changed and "control" in self.kept
+        self._was_executed = may_execute and not has_changed and "control" in self.stored
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
         own = os.pidfd_open(os.getpid())
         body = partial(self._run_keeper, ProcessLink(theirs, os.getpid(), own))
         try:
             with theirs:
-                pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.kept), theirs.fileno(), own])
+                pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.stored), theirs.fileno(), own])
         except OSError as error:
             ours.close()
             log.error("the keeper cannot be started: %s", error)
@@ -234,5 +234,5 @@ class KeeperLink:
 
     def _run_keeper(self, link: ProcessLink) -> None:
         if self._was_executed:
-            keeper.execute(sys.executable, installation.PATH, self.kept, link)  # returns only on failure
-        self._keeper_main(self.kept, link)
+            keeper.execute(sys.executable, installation.PATH, self.stored, link)  # returns only on failure
+        self._keeper_main(self.stored, link)

@@ -20,7 +20,7 @@ from appswitch.model.identity import Refusal
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.programs import Programs
 from appswitch.text import command_line, diagnostics
 from appswitch.text.command_line import RUN_DIR, UsageError
@@ -42,7 +42,7 @@ class LaunchRequests:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
         self._filter = filter.build()
 
-    def check(self, client: ControlConnection, request: CheckLaunch) -> None:
+    def check(self, client: ControlClient, request: CheckLaunch) -> None:
         registration, command_index = self._parse(request)
         try:
             check_request(registration.message())
@@ -50,10 +50,10 @@ class LaunchRequests:
             raise SwitchError(str(refusal)) from None
         self._reply(client, struct.pack("!I", command_index))
 
-    def describe_veth(self, client: ControlConnection, request: DescribeVeth) -> None:
+    def describe_veth(self, client: ControlClient, request: DescribeVeth) -> None:
         self._reply(client, *device.veth_recipe(namespace_setup.DEVICE, request.namespace_fd))
 
-    def register(self, client: ControlConnection, request: Launch) -> None:
+    def register(self, client: ControlClient, request: Launch) -> None:
         registration, _ = self._parse(request)
         hosts, hostname = _bytes(request.hosts), _text(request.nodename)
         if len(hostname) > 64 or not hostname.isascii():
@@ -104,7 +104,7 @@ class LaunchRequests:
         registration = RegisterProgram(**spec.request(), argv=run_arguments.shortened(values.args))
         return registration, len(arguments) - len(values.args)
 
-    def _reply(self, client: ControlConnection, *parts: bytes) -> None:
+    def _reply(self, client: ControlClient, *parts: bytes) -> None:
         if not self._control.send(client, wire.encode_parts(*parts)):
             self._control.drop(client)
 

@@ -19,7 +19,7 @@ from appswitch.model.containers.sandbox import PodFacts
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.routing import cluster_ip
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -31,7 +31,7 @@ class NodeAgent:
     def __init__(self, context: SupervisorContext, set_pods: Callable[[Mapping[str, PodFacts]], None]) -> None:
         self._control, self._table_path, self._set_pods = context.control, context.run_dir.table, set_pods
         self._lease = Timer(context.loop, self._expire)
-        self._client: ControlConnection | None = None
+        self._client: ControlClient | None = None
         self._pods: dict[str, PodFacts] = {}
         self._pods_changed = False
         #: Entries of an earlier connection that this one has not confirmed.
@@ -45,7 +45,7 @@ class NodeAgent:
             self._lease.start(cluster_ip.MAX_LEASE)
             self._set_pods(pods)
 
-    def handle(self, client: ControlConnection, request: ReportKubernetes) -> None:
+    def handle(self, client: ControlClient, request: ReportKubernetes) -> None:
         """Apply a report. Raises SwitchError if it is not from root, is invalid, or does not fit into the table."""
         if client.uid != 0 or os.geteuid() != 0:
             raise SwitchError("only root may report Kubernetes' state, and only to root's switch")
@@ -63,7 +63,7 @@ class NodeAgent:
 
     def _apply(
         self,
-        client: ControlConnection,
+        client: ControlClient,
         services: Mapping[cluster_ip.Address, cluster_ip.ClusterIp | None],
         pods: Mapping[str, PodFacts | None],
         lease: float,

@@ -16,7 +16,7 @@ from appswitch.model.opening import Opening
 from appswitch.switch import published_ports
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.store import Table
 
 
@@ -31,7 +31,7 @@ class OpenRequests:
     ) -> None:
         self._context, self._save, self._remove = context, save, remove
 
-    def handle(self, client: ControlConnection, request: OpenPort) -> None:
+    def handle(self, client: ControlClient, request: OpenPort) -> None:
         """Open the port. Raises SwitchError, and changes nothing, if that is not possible."""
         number, port = request.program, request.port
         entry = self._context.registry.entries.get(number)

@@ -24,7 +24,7 @@ OnMessage = Callable[[Child, Message], None]
 
 def await_orphans(keeper: KeeperLink, workers: Iterable[Child], on_message: OnMessage) -> None:
     """Wait for the previous supervisor's children, killing them if necessary, and pass on the workers' messages."""
-    orphans = with_prefix(keeper.kept, "child/")
+    orphans = with_prefix(keeper.stored, "child/")
     poll = select.poll()
     for item in orphans.values():
         poll.register(item.fds[0], select.POLLIN)

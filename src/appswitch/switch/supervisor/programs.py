@@ -28,7 +28,7 @@ from appswitch.switch.supervisor import attach_messages, containers, descriptors
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.device_closer import DeviceCloser
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.open_request import OpenRequests
@@ -83,7 +83,7 @@ class Programs:
 
     def resume(self) -> None:
         """Take over the programs of the previous supervisor."""
-        self._registry.resume(self._keeper.kept)
+        self._registry.resume(self._keeper.stored)
         self.sandboxes.resume()
         self._worker_fds.resume()
         for entry in self._registry.entries.values():
@@ -108,7 +108,7 @@ class Programs:
 
     # Requests
 
-    def register(self, client: ControlConnection, request: RegisterProgram) -> None:
+    def register(self, client: ControlClient, request: RegisterProgram) -> None:
         entry, warnings = self.admit(client, request)
         reply = {
             "ok": True,
@@ -123,7 +123,7 @@ class Programs:
         if not self._control.reply(client, reply):
             self._control.drop(client)
 
-    def admit(self, client: ControlConnection, registration: RegisterProgram) -> tuple[ProgramEntry, list[str]]:
+    def admit(self, client: ControlClient, registration: RegisterProgram) -> tuple[ProgramEntry, list[str]]:
         """Give the client the identity that it requests. Return the program's entry, and warnings for its user."""
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
@@ -155,7 +155,7 @@ class Programs:
             log.warning("%s: %s", entry.identity.label, warning)
         return entry, warnings
 
-    def _user(self, request: ProgramRequest, client: ControlConnection) -> int:
+    def _user(self, request: ProgramRequest, client: ControlClient) -> int:
         """Return the program's user. Raises SwitchError if the client or this switch may not act for that user."""
         if request.user is not None and client.uid != 0:
             raise SwitchError("only root can run a program as another user: leave --user out")
@@ -198,7 +198,7 @@ class Programs:
             self._registry.release(entry.number)
             raise
 
-    def attach(self, client: ControlConnection, request: AttachDescriptors) -> None:
+    def attach(self, client: ControlClient, request: AttachDescriptors) -> None:
         """Pass a registered program's descriptors to the children. The client gets its reply when they have
         attached.
         """
@@ -258,19 +258,19 @@ class Programs:
         elif (client := self.starting.forget(number)) is not None:
             self._control.refuse(client, refusal)
 
-    def _on_ready(self, client: ControlConnection) -> None:
+    def _on_ready(self, client: ControlClient) -> None:
         self.launched += client.is_launcher
         self._control.reply(client, {"ok": True})
         self._control.drop(client)
 
-    def on_client_timeout(self, client: ControlConnection) -> None:
+    def on_client_timeout(self, client: ControlClient) -> None:
         entry = client.entry
         if entry is not None and entry.attached:
             log.error("worker-%d did not take over program %d in time", entry.worker, entry.number)
             reason = f"the switch's worker does not answer: see {self._run_dir.log}"
             self._control.reply(client, {"ok": False, "error": reason})
 
-    def on_client_close(self, client: ControlConnection) -> None:
+    def on_client_close(self, client: ControlClient) -> None:
         """Release the identity of a client that disconnects before it has attached a program."""
         self.tagging.on_client_close(client)
         if client.entry is not None:

@@ -17,7 +17,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
-from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlConnection, ControlServer
+from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlClient, ControlServer
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.text.documents import indented
 
@@ -37,9 +37,9 @@ class QueryProcesses:
         self._control, self._view, self._forks = control, view, forks
         self._uid = os.geteuid()
         self._running: Counter[int] = Counter()
-        self._queued: deque[tuple[ControlConnection, ControlRequest, Answer]] = deque()
+        self._queued: deque[tuple[ControlClient, ControlRequest, Answer]] = deque()
 
-    def ask(self, client: ControlConnection, request: ControlRequest, answer: Answer) -> None:
+    def ask(self, client: ControlClient, request: ControlRequest, answer: Answer) -> None:
         """Start or queue a query. Raises SwitchError if the fork fails."""
         client.busy = True
         if not self._has_slot(client.uid):

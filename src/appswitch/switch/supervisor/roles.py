@@ -90,4 +90,4 @@ class Roles:
         os.umask(0o077)
         settings, counters = self._settings, Counters(f"{self._run_dir.stats}/gateway")
         shared = context.Context(settings.gateway, Table(self._run_dir.table), counters)
-        gateway.Process(channel, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)
+        gateway.GatewayProcess(channel, shared, str(settings.network), list(settings.upstreams)).run(signal.SIGUSR1)

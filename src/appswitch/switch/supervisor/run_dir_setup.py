@@ -35,7 +35,7 @@ def create_files(context: SupervisorContext) -> None:
 
 def write_pid(context: SupervisorContext) -> None:
     """Write the supervisor's process ID into the lock file, for people to read."""
-    lock = context.keeper.kept["lock"].fds[0]
+    lock = context.keeper.stored["lock"].fds[0]
     os.ftruncate(lock, 0)
     os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
 

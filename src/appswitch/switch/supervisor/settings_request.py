@@ -11,12 +11,12 @@ from appswitch.switch import membership
 from appswitch.switch.settings.effective import Settings, actual_socket
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 
 
-def handle(context: SupervisorContext, cluster: Cluster, client: ControlConnection, request: SyncSettings) -> None:
+def handle(context: SupervisorContext, cluster: Cluster, client: ControlClient, request: SyncSettings) -> None:
     """Reply with the effective values and the saved options. With `options`, save those first. Raises SwitchError."""
-    stored = context.keeper.kept
+    stored = context.keeper.stored
     if request.options is not None:
         if client.uid not in (0, os.geteuid()):
             raise SwitchError("only the switch's owner and root can change its settings")

@@ -14,7 +14,7 @@ from appswitch.control.requests import StopSwitch
 from appswitch.linux.timers import Timer
 from appswitch.switch.supervisor import orphans, run_dir_watch
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.records import STANDBY
 from appswitch.table.store import Table
 
@@ -31,13 +31,13 @@ class Shutdown:
         self._run_dir, self._registry, self._control = context.run_dir, context.registry, context.control
         self._keeper, self._children = context.keeper, context.children
         self._uid = os.geteuid()
-        self.begun = False
+        self.in_progress = False
         #: True if another version is taking over.
         self.is_upgrade = False
         self._keeper_synced = True
         self._kill_timer = Timer(context.loop, self._kill_remaining)
         #: These clients learn from the end of their connection that the switch has stopped.
-        self._waiting: list[ControlConnection] = []
+        self._waiting: list[ControlClient] = []
         self._lost = False
 
     @property
@@ -48,11 +48,11 @@ class Shutdown:
         """
         has_successor = self._keeper_synced and self._keeper.pid != 0
         keeper_is_done = has_successor if self.is_upgrade else not self._keeper.is_starting
-        return self.begun and not self._children.alive() and keeper_is_done
+        return self.in_progress and not self._children.alive() and keeper_is_done
 
     def on_removal(self, fd: int, _: int) -> None:
         """Handle the removal of a file from the run directory."""
-        if not self._lost and not self.begun and run_dir_watch.lost(fd, self._run_dir):
+        if not self._lost and not self.in_progress and run_dir_watch.lost(fd, self._run_dir):
             log.error("%s was removed: the switch will stop when its last program exits", self._run_dir.control)
             self._lost = True
             self.end_if_lost()
@@ -77,17 +77,17 @@ class Shutdown:
         for client in self._waiting:
             client.sock.detach()
 
-    def hand_over(self, client: ControlConnection) -> None:
+    def hand_over(self, client: ControlClient) -> None:
         """Stop all children and exit, so that the upgraded keeper starts its own. `client` is notified by EOF."""
         self._waiting.append(client)
-        self.begun = self.is_upgrade = True
+        self.in_progress = self.is_upgrade = True
         self._keeper.put("way", {})
         self._keeper_synced = False
         self._keeper.sync(partial(setattr, self, "_keeper_synced", True))
         self._children.signal_all()
         self._kill_timer.start(EXIT_TIMEOUT)  # a worker that is killed loses the connections that it holds
 
-    def down(self, client: ControlConnection, request: StopSwitch) -> None:
+    def down(self, client: ControlClient, request: StopSwitch) -> None:
         """Handle `down`. Raises SwitchError if the client may not stop the switch, or programs are running."""
         self.check_owner(client, "stop it")
         live = self._registry.attached()
@@ -105,7 +105,7 @@ class Shutdown:
         self._waiting.append(client)
         self.begin(f"`appswitch down` of user {client.uid}")
 
-    def check_owner(self, client: ControlConnection, action: str) -> None:
+    def check_owner(self, client: ControlClient, action: str) -> None:
         """Raises SwitchError unless the client is the switch's owner or root."""
         if client.uid not in (0, self._uid):
             raise SwitchError(
@@ -114,10 +114,10 @@ class Shutdown:
 
     def begin(self, reason: str) -> None:
         """Start the shutdown, and tell all children to exit."""
-        if self.begun:
+        if self.in_progress:
             return
         log.info("going down: %s", reason)
-        self.begun = True
+        self.in_progress = True
         self._keeper.put("end", {})
         self._control.close("the switch is going down: start it again with `appswitch up`")
         if self._registry.attached() and not self._lost:

@@ -12,7 +12,7 @@ from functools import partial
 
 from appswitch.linux.timers import Timers
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -23,13 +23,13 @@ RELAY_TIMEOUT = 1.0
 class StartingPrograms:
     """Tracks the starting programs, and calls `on_ready` with the client of each that is ready."""
 
-    def __init__(self, timers: Timers, relay: Child, on_ready: Callable[[ControlConnection], None]) -> None:
+    def __init__(self, timers: Timers, relay: Child, on_ready: Callable[[ControlClient], None]) -> None:
         self._timers, self._relay, self._on_ready = timers, relay, on_ready
-        self._clients: dict[int, ControlConnection] = {}
+        self._clients: dict[int, ControlClient] = {}
         self._awaited: dict[int, set[str]] = {}
         self._relay_timeouts: dict[int, int] = {}
 
-    def wait(self, number: int, client: ControlConnection, *, shared: bool, also: tuple[str, ...] = ()) -> None:
+    def wait(self, number: int, client: ControlClient, *, shared: bool, also: tuple[str, ...] = ()) -> None:
         """Wait for the worker, for the relay if the virtual IP is `shared`, and for the roles in `also`."""
         self._clients[number] = client
         self._awaited[number] = {"worker", "relay", *also} if shared else {"worker", *also}
@@ -50,7 +50,7 @@ class StartingPrograms:
         if not awaited and (client := self.forget(number)) is not None:
             self._on_ready(client)
 
-    def forget(self, number: int) -> ControlConnection | None:
+    def forget(self, number: int) -> ControlClient | None:
         """Stop waiting for a program, and return its client."""
         self._awaited.pop(number, None)
         self._timers.cancel(self._relay_timeouts.pop(number, 0))

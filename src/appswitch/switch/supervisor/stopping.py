@@ -45,7 +45,7 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
     busy_before = {entry.number for entry in entries}
     with closing(Table(view.run_dir.table)) as table:
         while marks := [mark for entry in entries if (mark := pending(table, entry))]:
-            began = time.process_time()
+            cpu_before = time.process_time()
             now, reachable = time.monotonic(), _reachable(table)
             if all(mark.until is None for mark in marks):
                 busy = {entry.number for entry in entries}  # unknown
@@ -70,9 +70,8 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
                     changes.wake(table.directory, DRAIN)
             busy_before = busy
             overdue = all(mark.overdue_at is not None and now > mark.overdue_at for mark in marks)
-            time.sleep(
-                max(_OVERDUE_INTERVAL if overdue else _POLL_INTERVAL, (time.process_time() - began) / _MAX_CPU_SHARE)
-            )
+            cpu_used = time.process_time() - cpu_before
+            time.sleep(max(_OVERDUE_INTERVAL if overdue else _POLL_INTERVAL, cpu_used / _MAX_CPU_SHARE))
 
 
 def _with_real_port(table: Table) -> list[Service]:

@@ -38,7 +38,7 @@ from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection, ControlServer
+from appswitch.switch.supervisor.control import ControlClient, ControlServer
 from appswitch.switch.supervisor.draining import Draining
 from appswitch.switch.supervisor.forks import Forks
 from appswitch.switch.supervisor.gateway import GatewayLink
@@ -159,7 +159,7 @@ class Supervisor:
 
     def open(self) -> None:
         """Start a new switch, or take over from the previous supervisor. Raises SwitchError if it cannot start."""
-        run_dir, is_takeover = self._context.run_dir, "control" in self._keeper.kept
+        run_dir, is_takeover = self._context.run_dir, "control" in self._keeper.stored
         os.umask(0o077)
         os.chdir(run_dir.path)
         try:
@@ -167,7 +167,7 @@ class Supervisor:
                 for step in filter(None, (resume if is_takeover else create, start)):
                     step()
         except OSError as error:
-            if "control" in self._keeper.kept:
+            if "control" in self._keeper.stored:
                 raise  # the switch exists by now, so the keeper starts another supervisor
             raise SwitchError(
                 f"cannot set up the run directory {run_dir} ({error.strerror or error}): free a few MiB "
@@ -191,7 +191,7 @@ class Supervisor:
         self._context.loop.watch(self._signal_pair[0].fileno(), select.EPOLLIN, self._on_signal)
 
     def _count_restart(self) -> None:
-        if "way" in self._keeper.kept:  # an upgrade, not a crash
+        if "way" in self._keeper.stored:  # an upgrade, not a crash
             self._keeper.drop("way")
         else:
             self._keeper.count_restart()
@@ -205,10 +205,10 @@ class Supervisor:
         if settings.cluster is None:
             return
         self._cluster.begin(settings.cluster, must_join=settings.must_join, rejoining=settings.rejoining)
-        while self._cluster.pending and not self._shutdown.begun:
+        while self._cluster.pending and not self._shutdown.in_progress:
             loop.turn()
         failure = self._cluster.failure
-        if failure is not None or self._shutdown.begun:
+        if failure is not None or self._shutdown.in_progress:
             self._shutdown.begin("it could not join the cluster")
             while self._children.alive():
                 loop.turn()
@@ -220,7 +220,7 @@ class Supervisor:
         self._keeper.put("control", {}, [listener.detach()])
 
     def _accept_clients(self) -> None:
-        self._context.control.open(socket.socket(fileno=self._keeper.kept["control"].fds[0]))
+        self._context.control.open(socket.socket(fileno=self._keeper.stored["control"].fds[0]))
 
     def _adopt_programs(self) -> None:
         adoption.adopt_programs(self._context, self._programs, self._settings)
@@ -251,7 +251,7 @@ class Supervisor:
         self._context.loop.call(partial(adoption.leave_programs, self._context))
         log.info("the switch is down")
         self._api.close()
-        remove_run_dir(self._context.run_dir, self._keeper.kept["lock"].fds[0])
+        remove_run_dir(self._context.run_dir, self._keeper.stored["lock"].fds[0])
         self._keeper.send(messages.Down())
 
     def _on_signal(self, _: int) -> None:
@@ -263,14 +263,14 @@ class Supervisor:
 
     # Clients
 
-    def _on_request(self, client: ControlConnection, message: wire.Message) -> None:
+    def _on_request(self, client: ControlClient, message: wire.Message) -> None:
         request = validation.parse(message)
         self._handlers[type(request)](client, request)
 
-    def _on_client_timeout(self, client: ControlConnection) -> None:
+    def _on_client_timeout(self, client: ControlClient) -> None:
         self._programs.on_client_timeout(client)
 
-    def _on_client_close(self, client: ControlConnection) -> None:
+    def _on_client_close(self, client: ControlClient) -> None:
         self._programs.on_client_close(client)
 
     # Children
@@ -317,7 +317,7 @@ class Supervisor:
         self._watchdog.forget(child)
         if child in (*roles.workers, roles.relay, roles.gateway, roles.compiler):
             self._cluster.on_child_exit(child)
-        if self._shutdown.begun:
+        if self._shutdown.in_progress:
             return False
         if child in roles.workers:
             return self._programs.pool.is_needed(child)

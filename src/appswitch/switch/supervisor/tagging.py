@@ -21,7 +21,7 @@ from appswitch.switch import short_names
 from appswitch.switch.policy import owners
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 
@@ -47,9 +47,9 @@ class Tagging:
         self._context, self._save, self._retagged = context, save, retagged
         self._numbers = count()
         #: For each client, the messages that children have not confirmed yet, and the reply.
-        self._waiting: dict[ControlConnection, tuple[set[int], list[wire.Message]]] = {}
+        self._waiting: dict[ControlClient, tuple[set[int], list[wire.Message]]] = {}
 
-    def handle(self, client: ControlConnection, request: ChangeTags) -> None:
+    def handle(self, client: ControlClient, request: ChangeTags) -> None:
         """Change the tags of the selected programs. Raises SwitchError, and changes nothing, if that is refused."""
         target, changes = request.target, request.changes
         with closing(Table(self._context.run_dir.table, readonly=True)) as table:
@@ -102,12 +102,12 @@ class Tagging:
                 del self._waiting[client]
                 self._when_compiled(partial(self._answer, client, rows))
 
-    def _answer(self, client: ControlConnection, rows: list[wire.Message]) -> None:
+    def _answer(self, client: ControlClient, rows: list[wire.Message]) -> None:
         if client in self._context.control:
             self._context.control.reply(client, {"ok": True, "result": rows})
             self._context.control.drop(client)
 
-    def on_client_close(self, client: ControlConnection) -> None:
+    def on_client_close(self, client: ControlClient) -> None:
         self._waiting.pop(client, None)
 
     def _select(self, target: str, uid: int) -> list[ProgramEntry]:

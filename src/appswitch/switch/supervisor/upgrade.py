@@ -15,7 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import UpgradeSwitch
 from appswitch.switch.fd_store import FORMAT
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.control import ControlConnection
+from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.shutdown import Shutdown
 
 log = logging.getLogger("appswitch.supervisor")
@@ -28,7 +28,7 @@ class Upgrader:
         self._control, self._keeper, self._shutdown = context.control, context.keeper, shutdown
         self._in_progress = False
 
-    def handle(self, client: ControlConnection, request: UpgradeSwitch) -> None:
+    def handle(self, client: ControlClient, request: UpgradeSwitch) -> None:
         """Start the upgrade to the client's version. Raises SwitchError if it is not allowed or not possible."""
         self._shutdown.check_owner(client, "upgrade it")
         if FORMAT not in request.formats:
@@ -43,9 +43,9 @@ class Upgrader:
         self._in_progress = True
         self._keeper.upgrade(request.python, request.path, partial(self._on_keeper_upgraded, client))
 
-    def _on_keeper_upgraded(self, client: ControlConnection, error: str | None) -> None:
+    def _on_keeper_upgraded(self, client: ControlClient, error: str | None) -> None:
         self._in_progress = False
-        if error is not None or self._shutdown.begun:
+        if error is not None or self._shutdown.in_progress:
             reason = f"the new version did not take over ({error or 'the switch is going down'})"
             self._control.reply(client, {"ok": False, "error": f"{reason}; the switch keeps running unchanged"})
             client.sock.close()

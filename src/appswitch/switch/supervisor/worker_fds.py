@@ -25,7 +25,7 @@ class WorkerFds:
 
     def resume(self) -> None:
         """Restore the previous supervisor's items."""
-        for key, item in with_prefix(self._keeper.kept, "worker/").items():
+        for key, item in with_prefix(self._keeper.stored, "worker/").items():
             worker, _, name = key.partition("/")
             self._items[int(worker)][name] = (item.document["number"], item.fds)
 

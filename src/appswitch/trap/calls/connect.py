@@ -25,7 +25,7 @@ from appswitch.model.address import is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.decision import ByGateway, Decision, Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import ByGateway, Decision, Deny, Leave, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note

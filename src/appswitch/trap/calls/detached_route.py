@@ -8,7 +8,7 @@ from functools import partial
 
 from appswitch.model.flow import NO_LISTENER, Flow
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.decision import ByGateway, Deny, Leave, Reach, Refuse, found_service
+from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse, found_service
 from appswitch.trap.calls import unknown_port
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.detached import DetachedConnect

@@ -8,7 +8,7 @@ from contextlib import closing, suppress
 
 from appswitch.linux import clock, namespace, placeholder, sock_diag
 from appswitch.model.address import pack
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.calls import detached_route
 from appswitch.trap.program import TrappedProgram, read_options

@@ -14,8 +14,8 @@ from typing import TYPE_CHECKING
 from appswitch.linux.view import release
 from appswitch.model.address import is_v4
 from appswitch.model.containers.sandbox import direct_source
-from appswitch.model.routing.decision import Refuse, found_service
 from appswitch.model.routing.resolve import where
+from appswitch.model.routing.results import Refuse, found_service
 from appswitch.table import names
 from appswitch.trap.program import cookie_of
 from appswitch.trap.waiting_calls import deadline_of

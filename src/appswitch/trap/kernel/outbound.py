@@ -18,7 +18,7 @@ from appswitch.linux import clock
 from appswitch.linux.acceptor import Acceptor
 from appswitch.model.address import is_v4, unpack
 from appswitch.model.flow import FALLBACK, Flow
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer import tcp
 from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT

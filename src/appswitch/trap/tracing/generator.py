@@ -12,7 +12,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
 from appswitch.model.address import show
 from appswitch.model.identity import vip_behind
-from appswitch.model.routing.decision import Deny, Reach, Refuse
+from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
 from appswitch.table.ends import KINDS, REMOTE, End
 from appswitch.trap.namespaces import is_nested

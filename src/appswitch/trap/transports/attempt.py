@@ -20,8 +20,8 @@ from appswitch.linux.view import release, view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack, unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.cluster_ip import Address, Choice
-from appswitch.model.routing.decision import Reach
 from appswitch.model.routing.resolve import where
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import TCP, End, Options

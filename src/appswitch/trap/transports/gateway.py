@@ -18,8 +18,8 @@ from appswitch.header import egress
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
 from appswitch.model.policy.party import outsider
-from appswitch.model.routing.decision import ByGateway
 from appswitch.model.routing.egress import OUTSIDE
+from appswitch.model.routing.results import ByGateway
 from appswitch.model.service import TCP
 from appswitch.peer import tcp
 from appswitch.peer.dialer import State

@@ -24,7 +24,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
 from appswitch.linux.view import view
 from appswitch.model.policy.party import Party
-from appswitch.model.routing.decision import Reach
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.dialer import CONNECT_TIMEOUT, State
 from appswitch.peer.handoff import Note
@@ -189,7 +189,7 @@ def take_over(worker: Worker, handshake: Handshake) -> None:
 def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
     """Return a dialer for an escalated handshake, and track it if further instances remain."""
     program, call, end = handshake.program, handshake.call, handshake.end
-    dialer = resumed(worker, program, handshake.reach, handshake.rows, end, handshake.began, handshake.started)
+    dialer = resumed(worker, program, handshake.reach, handshake.rows, end, handshake.timestamp, handshake.started)
     if handshake.waiter is None:
         dialer.mark_recorded(0)
     if dialer.more:
