@@ -24,16 +24,13 @@ def key_of(program: int) -> str:
 
 
 class AcceptedSockets:
-    """One epoll for each server, so that no two programs contend for its lock.
-
-    Other workers read it through a symbolic link in `directory`.
-    """
+    """One epoll for each server program, to avoid lock contention. Other workers read it by a link in `directory`."""
 
     def __init__(self, directory: str, supervisor: SupervisorLink) -> None:
         self._directory, self._supervisor = directory, supervisor
         self._epolls: dict[int, int] = {}
         self._exited: set[int] = set()
-        #: Cookies of sockets that an older version accepted without tracking. They always count as open.
+        #: SO_COOKIEs of sockets that an older version accepted without tracking. They always count as open.
         self.untracked: set[int] = set()
 
     def add(self, program: TrappedProgram, fd: int, cookie: int) -> None:
@@ -60,10 +57,7 @@ class AcceptedSockets:
         return set().union(*map(self.cookies, programs))
 
     def cookies(self, program: int) -> set[int]:
-        """Return the cookies of a program's open sockets, whichever worker serves it.
-
-        Raises OSError if no descriptor is available.
-        """
+        """Return the cookies of any worker's program's open sockets. Raises OSError if out of descriptors."""
         fd = self._epolls.get(program)
         try:
             return epoll.data_of(self._link(program) if fd is None else f"/proc/self/fdinfo/{fd}")

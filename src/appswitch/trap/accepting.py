@@ -16,11 +16,7 @@ from appswitch.trap.waiting_calls import PendingCalls, WaitingCall
 
 
 class BlockedAccepts:
-    """The blocked accept() calls of one worker.
-
-    `listeners` returns all known listeners. `on_readable` is called when a listener with blocked calls has a new
-    connection, or was shut down.
-    """
+    """A worker's blocked accept() calls. `on_readable` gets their listener when it has a client or is shut down."""
 
     def __init__(
         self,
@@ -35,7 +31,7 @@ class BlockedAccepts:
         self._on_readable = on_readable
         #: A pidfd for each process that has blocked in accept(), by pid.
         self._process_fds: Final[dict[int, int]] = {}
-        #: The listeners by event handle. The compiled core handles these events itself.
+        #: The listeners by event handle. The worker's C extension (native/) handles these events itself.
         self.by_handle: Final[dict[int, Listener]] = {}
 
     def watch(self, listener: Listener) -> None:

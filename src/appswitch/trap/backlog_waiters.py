@@ -21,14 +21,14 @@ class BacklogWaiters:
         self._events = events
         self._waiting: Final[dict[int, dict[int, Callable[[], None]]]] = {}
         self._order = itertools.count()
-        #: The instance and the addresses of each waiting connection, by our descriptor of the server's socket.
+        #: Each waiting connection's listener row and virtual addresses, by our descriptor of the server's socket.
         self.held: Final[dict[int, tuple[Service, Note]]] = {}
 
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
     def hold(self, row: Service, end: int, note: Note, callback: Callable[[], None]) -> None:
-        """Like `wait`, but for an existing connection. `end` must stay open until the callback runs."""
+        """Like `wait`, for an existing connection. Its server socket `end` must stay open until the callback."""
         self.held[end] = row, note
 
         def release() -> None:

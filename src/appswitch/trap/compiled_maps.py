@@ -1,4 +1,4 @@
-"""Delays the reply to listen() until programs that use the kernel generator can connect to the new listener."""
+"""Delays the reply to listen() until clients whose connect() is routed by BPF programs can reach the new listener."""
 
 from __future__ import annotations
 
@@ -14,10 +14,7 @@ from appswitch.trap.waiting_calls import PendingCalls, WaitingCall
 
 
 class CompiledMaps:
-    """Waits for the compiler, which copies the service table into BPF maps.
-
-    Once `watch` has been called, `updated` is called after each run of the compiler.
-    """
+    """Waits for the compiler process to copy the table to BPF maps. After `watch`, each run calls `updated`."""
 
     def __init__(self, table: Table, pending: PendingCalls) -> None:
         self._table, self._pending = table, pending

@@ -1,4 +1,4 @@
-"""Loads the optional compiled core (native/), or explains why it cannot be used."""
+"""Loads the compiled core, an optional C extension (native/) that speeds up the worker, or says why it cannot."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Verifies that Python's classes have the attributes and tuple positions that the compiled core uses."""
+"""Verifies that Python's classes have the attributes and tuple positions that the C extension (native/) uses."""
 
 from __future__ import annotations
 
@@ -10,10 +10,10 @@ _ALL_FIELDS = "*"
 
 
 def verify(layout: str, support: ModuleType) -> None:
-    """Check the layout, and raise ImportError on a mismatch. The core calls this while it loads.
+    """Check the layout, and raise ImportError on a mismatch. The extension calls this while it loads.
 
-    `layout` is native/names.h with a line for each class: "Class [*] attribute field=index ...". `support` is the
-    module `core_support`.
+    `layout` is native/names.h with a line for each class: "Class [*] attribute field=index ...". A star means that
+    every field must be listed. `support` is the module `core_support`.
     """
     owners = {owner.__name__: owner for owner in support.CLASSES} | {"core_support": support}
     problems = []

@@ -1,7 +1,8 @@
-"""Everything that the compiled core (native/) looks up in Python by name: types, limits, decisions and slow paths.
+"""Everything that the core, the worker's C extension (native/), looks up in Python by name, such as its slow paths.
 
-The core passes descriptors as numbers, and keeps ownership of them unless a docstring says otherwise. Functions that it
-calls for every connection are cached, so that no Python code runs on the fast path.
+The core passes descriptors as numbers, and keeps ownership of them unless a docstring says otherwise: `old` is the
+program's socket, and `new` its replacement. Functions that it calls for every connection are cached, so that no Python
+code runs on the fast path. A `Reach` is the decision to connect to a service, and `rows` are its instances.
 """
 
 from __future__ import annotations
@@ -112,7 +113,7 @@ wait_in_accept = accept.wait
 
 @lru_cache(maxsize=4096)
 def real_address(family: int, real: tuple[str, int]) -> bytes:
-    """Return the struct sockaddr of a real port, or b"" if the address needs an interface name."""
+    """Return the struct sockaddr of another host's (address, port), or b"" if it needs an interface name."""
     host, port = real
     return b"" if "%" in host else sockaddr.encode(AF_INET6 if ":" in host else family, pack(host), port)
 
@@ -128,7 +129,7 @@ def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> No
 
 
 def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:
-    """Call `dups.swap`. `holder` is the epoll that has the socket under the caller's number, or -1."""
+    """Install `ours` at a socket's duplicates (`dups.swap`). `holder` is the epoll that has the socket, or -1."""
     item = epoll.EpollItem(as_int(call.a0), 0, 0)
     registered = [(fcntl.fcntl(holder, fcntl.F_DUPFD_CLOEXEC, item.number + 1), item)] if holder >= 0 else []
     try:
@@ -148,10 +149,7 @@ def continue_remote(
     new: int,
     unsent: bytes,
 ) -> None:
-    """Continue a remote connect whose first instance refused, or whose header is partly `unsent`.
-
-    Closes both descriptors.
-    """
+    """Continue a remote connect that was refused, or whose header is partly `unsent`. Closes `old` and `new`."""
     with Attempt(worker, program, call, view(old)) as attempt, closing(_socket.socket(fileno=new)) as sock:
         attempt.examine()
         attempt.started_remote = sock, unsent

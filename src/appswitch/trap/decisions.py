@@ -1,4 +1,4 @@
-"""Caches a worker's routing decisions."""
+"""Caches where each program's connect() to an address goes, until the service table changes in a relevant way."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _MAX_ENTRIES = 10_000
 
 
 class Decisions:
-    """The cache. The compiled core reads it too, but acts only on a `Reach` of the table's current version."""
+    """The cache. The C extension reads it too, but uses only current decisions to connect to a service (`Reach`)."""
 
     def __init__(self, table: Table, routes: Routes) -> None:
         self._table, self._routes = table, routes
@@ -23,16 +23,21 @@ class Decisions:
         self._known: Final[dict[tuple[int, bytes, int], tuple[int, Decision | Translate, Dependencies]]] = {}
 
     def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision | Translate:
-        """Return the decision for a connect. It is made again only if something that it depends on has changed."""
+        """Return the decision for a connect, from the cache if possible.
+
+        An entry outlives a table version if none of the `addresses` that it depends on has changed since
+        (`generation`). Unless `virtual` is None, it also depends on whether the destination still counts as a virtual
+        IP.
+        """
         version = self._table.version()
         key = (program.number, destination, port)
-        if (known := self._known.get(key)) is not None:
-            since, decision, (addresses, virtual) = known
+        if (cached := self._known.get(key)) is not None:
+            valid_at_version, decision, (addresses, virtual) = cached
             if virtual is None or virtual == (destination in self._routes.virtual):
-                if since == version:
+                if valid_at_version == version:
                     return decision
-                if addresses is not None and max(map(self._table.generation, addresses)) <= since:
-                    self._known[key] = version, decision, known[2]
+                if addresses is not None and max(map(self._table.generation, addresses)) <= valid_at_version:
+                    self._known[key] = version, decision, cached[2]
                     return decision
         container = None if program.engine is None else program.engine.container
         caller = Caller(program.identity, program.options.egress, container)

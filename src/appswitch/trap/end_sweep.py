@@ -1,4 +1,4 @@
-"""Chooses which programs' TCP sockets are listed when the worker sweeps its closed connection ends. Pure.
+"""Chooses whose TCP sockets the worker lists when it drops its records of closed sockets (*ends*). No I/O.
 
 Each listing makes the kernel walk its whole connection table, which takes milliseconds. So a sweep lists the programs
 that have made many connections, and one other in rotation. The ends of the remaining programs count as open.

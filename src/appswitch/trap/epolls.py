@@ -15,8 +15,7 @@ from appswitch.linux.seccomp import Call
 
 #: The maximum number of cached processes, and of cached large epolls.
 _MAX_CACHED = 512
-#: If a process has more epolls than the first limit, its socket is not searched for, and TCP is used, which needs no
-#: move. The second limit applies to a search across processes.
+#: A process with more epolls than the first limit gets TCP, which needs no move. The second is for all processes.
 MAX_EPOLLS_SEARCHED, _MAX_EPOLLS_ACROSS_PROCESSES, _NO_LIMIT = 16, 256, 1 << 30
 #: An epoll counts as large if its fdinfo exceeds this many bytes (about 200 registrations). Reading it costs 2 µs per
 #: item, and blocks the program's threads. So a large epoll is skipped for the second number of connects.
@@ -31,7 +30,7 @@ class Epolls:
     def __init__(self, group: Callable[[int], int]) -> None:
         self._group = group
         self._round = 0
-        #: For each process: the value of `_round` at its last scan, and the epolls that were found.
+        #: For each process: `_round` (the count of epoll_create() calls) at its last scan, and the epolls found.
         self._known: dict[int, tuple[int, list[tuple[int, int]]]] = {}
         self._large: dict[tuple[int, int], int] = {}
         self._copies: list[int] = []
@@ -55,7 +54,7 @@ class Epolls:
         self._copies.clear()
 
     def containing(self, call: Call, number: int, ours: int, limit: int = _NO_LIMIT) -> list[tuple[int, int]] | None:
-        """Return (thread, number) for each epoll in which the caller's socket is registered under `number`.
+        """Return (thread, number) of each epoll that has the caller's socket `number`, of which `ours` is a copy.
 
         Returns None if there are more than `limit` epolls to search.
         """
@@ -63,7 +62,7 @@ class Epolls:
             return []
         group = self._group(call.tid)
         scanned_round, candidates = self._known.get(group, (0, []))
-        known, rescanned = candidates, scanned_round != self._round
+        previous, rescanned = candidates, scanned_round != self._round
         if rescanned:
             if len(self._known) > _MAX_CACHED:
                 self._known.clear()
@@ -71,12 +70,11 @@ class Epolls:
             self._known[group] = (self._round, candidates)
         if len(candidates) > limit:
             return None
-        if not rescanned or set(known) <= set(candidates):
+        if not rescanned or set(previous) <= set(candidates):
             matches, gone = self._search(call, candidates, number, ours)
             if rescanned or not gone:
                 return matches
-        # One of this process's epolls was closed or renumbered. Another process may have it through fork() or
-        # SCM_RIGHTS.
+        # An epoll was closed or renumbered. Another process may have it through fork() or SCM_RIGHTS.
         namespace = procfs.network_namespace(call.tid)
         others = [pid for pid in procfs.processes() if pid != group and procfs.network_namespace(pid) == namespace]
         candidates = [(pid, n) for pid in (group, *others) for n in procfs.descriptors_of_kind(pid, epoll.EVENTPOLL)]
@@ -154,7 +152,7 @@ class Epolls:
         for location in self.containing(call, number, ours) or ():
             item = epoll.registration(*location, number)
             if item is not None and (copy := pidfd.copy_of(*location)) >= 0:
-                if copy == number:  # the move needs this number
+                if copy == number:  # epoll keys an item by its number, so the move must put the socket there
                     copy = os.dup(copy)
                     os.close(number)
                 self._copies.append(copy)

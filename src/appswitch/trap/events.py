@@ -26,9 +26,7 @@ _FIRST_HANDLE = 1 << 24  # smaller handles are the descriptors of seccomp listen
 
 
 class Events(Timers):
-    """An epoll with callbacks, and timers on the monotonic clock. A callback's exception is logged, and is not
-    fatal.
-    """
+    """An epoll with callbacks, and timers on the monotonic clock. A callback's exception is only logged."""
 
     def __init__(self, counters: Counters) -> None:
         super().__init__()
@@ -39,15 +37,14 @@ class Events(Timers):
         # This descriptor occupies the reserved number of a watch while no real file is placed there.
         self._placeholder = os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)
         self._first_reserved_number = resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 2
-        #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset periodically while there is
-        #: work.
+        #: The watchdog's timerfd. It expires if an iteration takes too long, and is reset while there is work.
         self.alarm = timerfd.create()
         self._idle, self._watchdog_running = True, False
 
     # descriptors ------------------------------------------------------------------------------------
 
     def add_listener(self, fd: int) -> None:
-        """Watch a seccomp listener, or a descriptor that the compiled core handles. Its handle is its own number."""
+        """Watch a seccomp listener, or a descriptor that the C extension serves. Its handle is its own number."""
         self._epoll.register(fd, select.EPOLLIN)
 
     def remove_listener(self, fd: int) -> None:
@@ -74,10 +71,9 @@ class Events(Timers):
         self._callbacks.pop(handle, None)
 
     def new_watch(self, callback: Callable[[int], object]) -> tuple[int, int]:
-        """Create a one-shot watch that `arm` can enable repeatedly. Returns its handle and a reserved descriptor
-        number.
+        """Create a one-shot watch for `arm`. Returns (handle, number); raises OSError if out of descriptors.
 
-        The file to watch is placed at that number. Raises OSError if no descriptor is available.
+        The caller places the file to watch at that reserved descriptor number.
         """
         number = fcntl.fcntl(self._placeholder, fcntl.F_DUPFD_CLOEXEC, self._first_reserved_number)
         handle = next(self._handles)
@@ -105,9 +101,7 @@ class Events(Timers):
     # the loop ---------------------------------------------------------------------------------------
 
     def wait(self) -> list[tuple[int, int]]:
-        """Wait for events, and run due timers and callbacks. Returns all events, for the caller to serve the
-        programs'.
-        """
+        """Wait for events, and run due timers and callbacks. Returns all events, also those without a callback."""
         ready = self._epoll.poll(self._serve_timers() if self._timers else None, 64)
         if self._idle and ready:
             self._on_activity()

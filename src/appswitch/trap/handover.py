@@ -27,8 +27,8 @@ from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 
-#: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for its
-#: header, for space in the queue, or for the note with its addresses. The format must stay stable across upgrades.
+#: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for the
+#: peer host's identity header, queue space, or the `Note` with its virtual addresses. Upgrades must keep this format.
 _HEADER, _QUEUE_SPACE, _NOTE = "header", "room", "note"
 #: A client of `--open` waits for a route, and has no listener yet.
 _ROUTE = "route"

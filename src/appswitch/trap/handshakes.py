@@ -1,4 +1,4 @@
-"""Holds the connects to other hosts that the compiled core has started, for as long as they proceed normally.
+"""Holds the connects to other hosts that the core, the worker's C extension, has started, while they go normally.
 
 The core adds and completes them (native/handshakes.c). A handshake that fails, is slow, is interrupted, or is looked up
 by Python is *escalated*: it leaves this table and becomes a `RemoteConnect`, as if Python had started it.
@@ -30,10 +30,10 @@ SLOW_AFTER, _CHECK_INTERVAL = 0.25, 0.5
 
 @dataclass(slots=True, eq=False)
 class Handshake:
-    """A TCP handshake in progress with the first of `rows`. The program already has the socket.
+    """A TCP handshake with the first of `rows`, the instances that `reach` routes to. The program has the socket.
 
-    `timestamp` is the flow's start time, and `started` is monotonic time. For a blocking connect(), `waiter` is the
-    parked call and `fd` is our copy of the socket. Otherwise they are None and -1.
+    `end` is that socket's record. `timestamp` is the flow's start time, and `started` is monotonic time. For a blocking
+    connect(), `waiter` is the parked call and `fd` is our copy of the socket. Otherwise they are None and -1.
     """
 
     owner: Handshakes
@@ -55,10 +55,7 @@ class Handshake:
 
 
 class Handshakes:
-    """The handshakes in progress.
-
-    `connecting` returns the cookies of the sockets in SYN_SENT. `take_over` continues an escalated handshake.
-    """
+    """The open handshakes. `connecting` returns the cookies in SYN_SENT; `take_over` continues an escalated one."""
 
     def __init__(
         self, events: Events, connecting: Callable[[], set[int]], take_over: Callable[[Handshake], None]

@@ -1,4 +1,4 @@
-"""Passes a program's connection ends and unanswered calls, in a memfd, to a worker in another run directory."""
+"""Passes a program's socket records (`End`) and unanswered calls, in a memfd, to a worker in another run directory."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 """Preserves a listener's socket options when its worker is replaced.
 
-They are also set on the TCP socket that the program originally bound, which the supervisor holds, and are read back
-from it by the next worker.
+The program listens on a Unix socket. Its options are also set on the TCP socket that it originally bound (`native`),
+which the supervisor holds, and are read back from that by the next worker.
 """
 
 from __future__ import annotations

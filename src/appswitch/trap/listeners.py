@@ -1,8 +1,10 @@
 """Tracks a worker's listeners, from listen() until the program closes them.
 
+listen() replaces the program's TCP socket (the *native* one) by a Unix listener, adds a row to the service table, and
+may open a *real port*: a TCP port of the host for clients on other hosts. Sockets are identified by SO_COOKIE.
+
 close() is never trapped and raises no event, so a periodic sweep asks the kernel which listeners still exist. The
-worker keeps no copy of a listener, because that would keep it open after the program's close(). Only a blocked accept()
-holds it open, as it does natively.
+worker keeps no copy of a listener, because that would keep it open. Only a blocked accept() does, as without AppSwitch.
 """
 
 from __future__ import annotations
@@ -79,9 +81,7 @@ class Listeners:
         new_acceptor: Callable[[Listener], Acceptor],
         changed: Callable[[Service], None],
     ) -> None:
-        """`alone` means that no other worker exists. `per_user` limits listeners, except root's and the switch
-        owner's.
-        """
+        """`alone` means that no other worker exists. The limit `per_user` exempts root and the switch's owner."""
         self._per_user, self._unlimited = per_user, {0, os.geteuid()}
         self._count_by_user: Counter[int] = Counter()
         self._logged_at: dict[int, float] = {}
@@ -103,8 +103,7 @@ class Listeners:
         self._by_cookie: Final[dict[int, Listener]] = {}
         #: Guests are listeners of other workers' programs that were passed to our programs.
         self._guests: dict[int, Listener] = {}
-        #: Maps the cookie of a native socket, or of a shut-down listener, to the listener that replaced it. Duplicates
-        #: of the old socket may still appear in calls.
+        #: The listeners by the cookie of the native socket or shut-down listener that they replaced: dups may remain.
         self._natives: dict[int, Listener] = {}
         self._sweeping = False
         self._sweep_threshold, self._swept_at = _SWEEP_THRESHOLD, -_MIN_SWEEP_INTERVAL
@@ -190,7 +189,6 @@ class Listeners:
         raise Failure(errno.ENOBUFS)
 
     def new_instance(self, program: TrappedProgram) -> int:
-        """Return the instance number for a new listener of the program."""
         return instance_number(program.number, next(self._instances))
 
     def add(self, listener: Listener) -> None:
@@ -260,15 +258,15 @@ class Listeners:
 
     def drop(self, *listeners: Listener) -> None:
         """Remove the rows, files, watches and descriptor copies of listeners that their programs have closed."""
-        known = [listener for listener in listeners if self._by_cookie.pop(listener.cookie, None) is not None]
-        for listener in known:
+        removed = [listener for listener in listeners if self._by_cookie.pop(listener.cookie, None) is not None]
+        for listener in removed:
             self._count_by_user[listener.row.uid] -= 1
             self._natives.pop(listener.native_cookie, None)
             self._natives.pop(listener.replaced_cookie, None)
             self.accepting.fail_all(listener)
             self.accepting.unwatch(listener)
-        self._withdraw(*known)
-        for listener in known:
+        self._withdraw(*removed)
+        for listener in removed:
             if listener.native >= 0:
                 os.close(listener.native)
                 listener.native = -1

@@ -1,4 +1,4 @@
-"""Finds which of a worker's connection ends may still be open, so that `table.ends` can reuse the others' slots."""
+"""Finds which of a worker's *ends* (records of connected sockets) may be open, so that the others can be freed."""
 
 from __future__ import annotations
 
@@ -29,28 +29,30 @@ class LiveEnds:
         kinds = {kind for kind, _ in owners}
         live = set(self._accepted.untracked)
         # These programs are not attached yet after a restart, or have moved to another worker.
-        unsure = {number for kind, number in owners if kind != UNIX} - self._programs.keys()
-        unsure = {number for number in unsure if self._table.program(number) is not None}
+        unlistable = {number for kind, number in owners if kind != UNIX} - self._programs.keys()
+        unlistable = {number for number in unlistable if self._table.program(number) is not None}
         if UNIX in kinds:
             live |= sock_diag.unix_cookies(self._diag)
         by_program: dict[int, set[int]] = {number: set() for kind, number in owners if kind == TCP}
         for end in ends if by_program else ():
             if end.kind == TCP:
                 by_program[end.program].add(end.cookie)
-        chosen = self._sweep.choose({number: own for number, own in by_program.items() if number in self._programs})
-        for number, own in by_program.items():
+        chosen = self._sweep.choose(
+            {number: end_cookies for number, end_cookies in by_program.items() if number in self._programs}
+        )
+        for number, end_cookies in by_program.items():
             if number in self._programs and number not in chosen:
-                live |= own
+                live |= end_cookies
                 continue
             live |= self._accepted.cookies(number)
             if number in chosen:
                 cookies = self._programs[number].tcp_cookies()
                 if cookies is None:
-                    unsure.add(number)
+                    unlistable.add(number)
                 else:
                     live |= cookies
-        if unsure:
-            live |= ends.newest(unsure)
+        if unlistable:
+            live |= ends.newest(unlistable)
         if kinds.intersection(HOST_NETWORK_KINDS):
             live |= sock_diag.tcp_cookies(self._diag) | engine_network.tcp_cookies()
         return live

@@ -1,8 +1,9 @@
 """The main loop of a worker process.
 
 It receives the trapped calls of its programs, and passes them to the handlers in `calls`. It also attaches and detaches
-programs as the supervisor directs, and recovers their state after the previous worker died. If the compiled core is
-available, it runs the loop and passes back the calls that it declines.
+programs as the supervisor directs, and recovers their state after the previous worker died. If the optional C extension
+(`_core`) is available, that runs the loop and passes back the calls that it declines. A *generator* delivers a
+program's calls, by seccomp or ptrace. An *end* is the record of one connected socket.
 """
 
 from __future__ import annotations
@@ -104,7 +105,7 @@ class WorkerLoop:
 
     def _exit(self) -> NoReturn:
         for connect in list(self._worker.background.values()):
-            self._events.guard(connect.splice)  # the next worker recovers only those that are still pending
+            self._events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
         self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._ingress, self._opened)
         os._exit(0)
 
@@ -120,7 +121,6 @@ class WorkerLoop:
         self.run_in_python()
 
     def run_in_python(self) -> NoReturn:
-        """Run the loop without the compiled core."""
         wait = self._events.wait
         by_fd = self._by_fd
         while True:
@@ -289,9 +289,7 @@ class WorkerLoop:
             log.error("program %d cannot be traced: %s", program.number, error)
 
     def _watch(self, program: TrappedProgram) -> None:
-        """Start receiving a program's calls. The main loop, which may be the compiled core's, reads only plain
-        seccomp.
-        """
+        """Start receiving a program's calls. The main loop reads only plain seccomp; others get a callback."""
         fd = program.generator.fd
         if type(program.generator) is SeccompGenerator:
             self._by_fd[fd] = program
@@ -306,9 +304,7 @@ class WorkerLoop:
             self._trap(program)
 
     def _on_exit(self, program: TrappedProgram) -> None:
-        """Schedule the detach of a program whose last process has exited. Many may exit together, so calls come
-        first.
-        """
+        """Schedule the detach of a program that has exited. Many may exit together, so calls are served first."""
         self._events.remove_listener(program.generator.fd)
         self._by_fd.pop(program.generator.fd, None)
         self._exited.append(program)

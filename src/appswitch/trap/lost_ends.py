@@ -1,4 +1,4 @@
-"""Handles the switch's connections whose record is lost, for example because a worker died while the disk was full.
+"""Handles connections whose record (`End`) is lost, for example because a worker died while the disk was full.
 
 The kernel would report their peer as 127.0.0.1 or as a Unix socket, and servers trust both. So they report no peer.
 """

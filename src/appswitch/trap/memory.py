@@ -25,8 +25,8 @@ _RESERVE_DIVISOR, _MAX_RESERVE = 10, 32 << 20
 _CHECK_INTERVAL = 0.05
 #: Seconds between log lines.
 _LOG_INTERVAL = 60.0
-#: With this many connection ends, closed ones are swept after a delay in seconds. Each sweep takes about 10 ms, so the
-#: delay doubles up to the maximum.
+#: With this many socket records (*ends*), closed ones are swept after a delay in seconds. Each sweep takes about 10 ms,
+#: so the delay doubles up to the maximum.
 MANY_ENDS, FIRST_SWEEP_DELAY, _MAX_SWEEP_DELAY = 8192, 10.0, 600.0
 
 

@@ -23,10 +23,7 @@ _MAX_CACHED = 4096
 
 
 class NestedNamespace(Failure):
-    """The socket belongs to a nested namespace, so `calls.nested` should handle the call.
-
-    Where that is not possible, as for a call that was parked, the program gets ENETUNREACH.
-    """
+    """The socket is of a nested namespace. `calls.nested` takes the call; a parked one fails with ENETUNREACH."""
 
     def __init__(self) -> None:
         super().__init__(errno.ENETUNREACH)
@@ -50,10 +47,7 @@ def is_nested(sock: View) -> bool:
 
 
 def is_of_host(sock: View) -> bool:
-    """Return whether the socket belongs to the host or an engine: connect() installed it, or the program inherited it.
-
-    Raises NestedNamespace if it belongs to a nested namespace.
-    """
+    """Return whether the socket is of the host's or a container engine's namespace. Raises NestedNamespace."""
     if is_nested(sock):
         raise NestedNamespace
     return _is_outside(namespace_of(sock))

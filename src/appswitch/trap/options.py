@@ -37,11 +37,11 @@ class WaitFor(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class ProgramOptions:
-    """A `ProgramSpec`'s options after validation, as workers use them and the keeper stores them.
+    """A `ProgramSpec`'s options after validation, as workers use them and as they are stored across restarts.
 
     Connects to the services in `wait_for` wait for up to `wait_timeout` seconds each. `expose` has the ports of this
-    host that lead to the program, and `publish` those of the gateways in `at`. `link` maps aliases to names.
-    `generator` is the one in use, never `auto`.
+    host that lead to the program, `open` those shared by HTTP Host name, and `publish` those of the gateways in `at`.
+    `link` maps aliases to names. `generator` is how its calls are intercepted, never `auto`.
     """
 
     transport: str = ProgramSpec.transport.default
@@ -63,9 +63,7 @@ class ProgramOptions:
         return self.link.get(name, name)
 
     def message(self) -> dict[str, Any]:
-        """Encode the options for a worker. Fields that released versions lack are omitted if they have their
-        default.
-        """
+        """Encode the options for a worker. Fields unknown to released versions are omitted at their default."""
         message = {option.name: getattr(self, option.name) for option in fields(self)} | {
             "health": self.health and list(self.health),
             "wait_for": [[name, port, vip.hex()] for name, port, vip in self.wait_for],
@@ -80,7 +78,6 @@ class ProgramOptions:
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
-        """Decode the result of `message`."""
         if message.get("health"):
             message = message | {"health": Check(*message["health"])}
         waits = tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"])
@@ -119,7 +116,7 @@ class WorkerSettings:
 
     @property
     def others_ends(self) -> list[str]:
-        """The paths of the other workers' files of connection ends."""
+        """The paths of the files in which the other workers record their programs' connected sockets."""
         return [f"{self.run_dir}/state/ends-{index}" for index in range(self.workers) if index != self.index]
 
     @property

@@ -66,13 +66,13 @@ class Failure(Exception):
 
 
 class TrappedProgram:
-    """One program, with all its processes.
+    """One program, with all its processes. `number` is its id, and `generator` delivers its trapped calls.
 
-    `number` is the switch's id for it. `acceptors` are TCP listeners inside its namespace, which the TCP transport
-    connects to. They are keyed by address family and by whether they accept IPv4.
+    `diag` is a sock_diag socket in its namespace. `acceptors` are TCP listeners there, which the TCP transport connects
+    to. They are keyed by address family and by whether they accept IPv4.
     """
 
-    # The compiled core reads these on every call, and slots are faster.
+    # The C extension (native/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors", "epolls",
                  "generator", "identity", "number", "options", "refused", "touched")  # fmt: skip
 
@@ -97,19 +97,17 @@ class TrappedProgram:
             self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
         self._namespace = namespace_of(next(iter(self.acceptors.values())))
         nested_namespaces[self._namespace] = False
-        #: The trapped options that were set on unconnected sockets, by cookie. connect() copies them to the
-        #: replacement.
+        #: The options set on unconnected sockets, by cookie. connect() copies them to the replacement socket.
         self.touched: OrderedDict[int, set[tuple[int, int]]] = OrderedDict()
         #: Native sockets whose connect() was in progress and then refused. The next connect() reports that.
         self.refused: set[int] = set()
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
         self.bound_unanswered: set[int] = set()
-        #: Sockets whose bind() the relay has acknowledged. It is made when the call is repeated.
+        #: UDP sockets whose coming bind() the relay process has acknowledged. The repeated call then binds.
         self.announced: set[int] = set()
         #: Sockets whose bind() waits for the relay, each with its deadline on the monotonic clock.
         self.announcing: dict[int, float] = {}
-        #: Connections that were accepted in a nested namespace for an interrupted call, each with its peer's address,
-        #: by the listener's cookie.
+        #: (Connection, peer address) accepted in a nested namespace for an interrupted call, by listener cookie.
         self.undelivered: dict[int, tuple[int, bytes]] = {}
         #: The program's epoll in `accepted_sockets`, which also closes it, or -1 until it is needed.
         self.accepted = -1
@@ -177,9 +175,7 @@ class TrappedProgram:
             raise Failure(error.errno) if error.errno == errno.EBADF else error from None
 
     def borrow(self, call: Call, number: int) -> Borrowed:
-        """Return a view of a copy of the caller's descriptor, which need not be a socket. The caller must release
-        it.
-        """
+        """Return a socket view of a copy of the caller's descriptor, of any type. Pass it to `release` when done."""
         copy = self.copy(call, as_int(number))
         try:
             return view(copy)
@@ -308,9 +304,7 @@ class TrappedProgram:
         return self.generator.reply(call, 0, code)
 
     def proceed(self, call: Call) -> bool:
-        """Let the kernel execute the call. That is safe for sockets of the program's empty namespace, and for other
-        files.
-        """
+        """Let the kernel execute the call. That is safe for non-sockets, and in the program's empty namespace."""
         return self.generator.proceed(call)
 
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:

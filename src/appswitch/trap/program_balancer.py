@@ -1,4 +1,4 @@
-"""Orders a service's instances for a program of this host, and caches the orders for the compiled core."""
+"""Orders a service's instances for a program of this host, and caches the orders for the C extension (native/)."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ _MAX_ROTATIONS, _MAX_ROWS = 512, 1024
 
 
 class Rotation(NamedTuple):
-    """For the compiled core: the order at each turn of a round while no host is silent; None until it is known.
+    """The cached order for each round-robin turn, or None until it is known. Valid while all hosts respond.
 
-    `orders` is empty if they depend on more than the turn. `reach` is held so that no other object gets its id.
+    `orders` is empty if they depend on more than the turn. `reach`, the routing decision, is held to keep its id().
     """
 
     reach: Reach
@@ -32,7 +32,7 @@ class Rotation(NamedTuple):
 
 
 class ProgramBalancer(Balancer):
-    """A balancer that also fills in the rotations that the compiled core reads."""
+    """A balancer that also fills in the rotations that the C extension reads."""
 
     def __init__(self, hosts: Hosts, connections: OpenConnections) -> None:
         super().__init__(hosts, connections)
@@ -45,10 +45,10 @@ class ProgramBalancer(Balancer):
         if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
             # A health check such as `curl localhost` must reach this instance, and no other.
             rows = [row for row in rows if not row.remote and row.program == program.number] or rows
-        silent = bool(self._hosts.silent())
+        has_silent_hosts = bool(self._hosts.silent())
         # All instances can be drained only if a program connects to its own address (model.routing.resolve).
         ordered = self.order_for(rows, program.identity.vip, program.number) or rows
-        if len(reach.instances) > 1 and not silent:
+        if len(reach.instances) > 1 and not has_silent_hosts:
             _, service, orders, _ = self._rotation(reach, program, rows, ordered)
             if orders:
                 orders[self.turns.get(service, 0) % len(orders)] = ordered

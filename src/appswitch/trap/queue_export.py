@@ -39,8 +39,7 @@ def socket_name(worker: int) -> str:
 
 
 def fetch(state_dir: str, worker: int, listener: int | None = None, length: int = 0) -> Iterator[Queued]:
-    """Yield the `length` connections in the queue of the descriptor `listener`, or else those that wait for queue
-    space.
+    """Yield the `length` connections in the accept queue of `listener`; without one, those that wait for space.
 
     Raises OSError if the worker does not send all of them.
     """
@@ -81,8 +80,7 @@ class QueueExport:
 
     def _admit(self, fd: int, _address: object) -> None:
         client = socket.socket(fileno=fd)
-        # The directory keeps other users out. An accepted socket is in its caller's namespace, so this rejects
-        # programs.
+        # The directory keeps other users out. An accepted socket has its client's namespace: this rejects programs.
         if len({sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) for sock in (client, self._sock)}) > 1:
             client.close()
             return
@@ -127,9 +125,7 @@ class QueueExport:
 
 
 def _require_spare_descriptors() -> None:
-    """Raise OSError unless three descriptors are free. Without them, a connection taken from the queue would be
-    lost.
-    """
+    """Raise OSError unless three descriptors are free. Without them, a dequeued connection would be lost."""
     with ExitStack() as stack:
         for _ in range(3):
             stack.callback(os.close, os.eventfd(0))

@@ -1,8 +1,6 @@
-"""A worker's client for the relay (`model.relay_messages`): it reports UDP ports, and asks about other hosts'
-listeners.
+"""A worker's client for the relay, the process that carries UDP: reports ports, and asks about remote listeners.
 
-Nothing here blocks or fails. If no answer comes, because the relay or other hosts are down, the caller's timeout
-applies.
+Nothing here blocks or fails. If the relay or other hosts are down, no answer comes, and the caller's timeout applies.
 """
 
 from __future__ import annotations

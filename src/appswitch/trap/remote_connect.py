@@ -1,4 +1,4 @@
-"""Runs the dialer (`peer.dialer`) on a program's socket, to connect to instances on other hosts.
+"""Runs the dialer (`peer.dialer`), which tries a service's instances on other hosts in turn, on a program's socket.
 
 All attempts reuse one socket of the host's network, so a failover is invisible to a program that already has it. The
 socket may be blocking, because nothing here waits. The identity header is sent in the SYN (RFC 7413 without its
@@ -39,9 +39,7 @@ def host_family(family: int, rows: Sequence[Service]) -> int:
 
 
 class RemoteConnect(Dialer):
-    """One connect() to other hosts. `client` and `server` are the virtual addresses, and `rows` the ordered
-    instances.
-    """
+    """One connect() to other hosts. `client` and `server` are virtual addresses; `rows` the ordered instances."""
 
     #: Borrowed for the duration of a call: a lasting copy would keep the socket open after the program closes it.
     _sock: _socket.socket
@@ -85,14 +83,12 @@ class RemoteConnect(Dialer):
         return self.next()
 
     def take_over(self, unsent: bytes) -> None:
-        """Continue a connect that the compiled core started with the first instance. `unsent` did not fit in the
-        SYN.
-        """
+        """Continue the C extension's connect to the first instance. `unsent` did not fit in the SYN."""
         self._begin(self._rows.pop(0))
         self._header_in_syn, self.unsent = True, unsent
 
     def resume(self, row: Service, started_at: float) -> None:
-        """Continue a connect whose header the compiled core has sent to `row`, and whose socket the program has."""
+        """Continue a connect whose header the C extension has sent to `row`, and whose socket the program has."""
         self._rows = [other for other in self._rows if other is not row]
         self._begin(row)
         self.started_at, self._header_in_syn, self.handed_over = started_at, True, True
@@ -170,9 +166,7 @@ class RemoteConnects:
         return None if entry is None else entry[0]
 
     def add(self, cookie: int, dialer: RemoteConnect, copy: Callable[[], int]) -> None:
-        """Track a connect. `copy` returns a descriptor for the program's socket, or -1 once the program has closed
-        it.
-        """
+        """Track a connect. `copy` returns a descriptor for the program's socket, or -1 once that is closed."""
         self._by_cookie[cookie] = dialer, copy
         self._events.call_at(dialer.started_at + CONNECT_TIMEOUT, lambda: self._poll(cookie, dialer, _MAX_POLLS))
 

@@ -24,17 +24,16 @@ class ReservedPorts:
         self._pending = pending
         self._supervisor = supervisor
         supervisor.set_events(events)
-        #: The dropped listeners whose copies the supervisor still holds: the program, the port, and callbacks that
-        #: wait.
+        #: Closed listeners whose copies the supervisor still holds, by key: (program, port, waiting callbacks).
         self._closing: dict[str, tuple[int, int, list[Callable[[], None]]]] = {}
 
     def store(self, program: TrappedProgram, listener: Listener) -> None:
-        """Give the supervisor copies of a listener's native socket and, in a cluster, of its real port."""
+        """Give the supervisor a listener's native socket and, in a cluster, the socket that other hosts connect to."""
         assert program.number == listener.program
         self.store_again(listener)
 
     def store_again(self, listener: Listener) -> None:
-        """Send the copies again, after the real port or its epoch has changed."""
+        """Send the copies again, after that second socket or its replay-protection state (`windows`) has changed."""
         fds, windows = [listener.native], listener.windows
         if isinstance(windows, PersistentWindows):
             fds += [listener.real, windows.fd]

@@ -49,11 +49,7 @@ def dies_of_sigpipe(tid: int, call_site: int) -> bool:
 
 
 def at_listen(call: Call, requested: str) -> str:
-    """Return the transport for a new listener's row, given the program's `--transport`.
-
-    A program that handles SIGCHLD may pass connections to arbitrary children, so it gets TCP until `at_accept` knows
-    more.
-    """
+    """Return a new listener's transport. One that handles SIGCHLD may pass sockets on: TCP until `at_accept`."""
     signals = _dispositions_of(call.tid, call.ip)
     is_safe = not signals.are_default(signal.SIGPIPE) and signals.are_default(signal.SIGCHLD)
     return requested if is_safe or requested != options.AUTO else AUTO_TCP

@@ -15,10 +15,7 @@ from appswitch.trap.program import TrappedProgram, as_int
 
 
 class SocketFinder:
-    """Locates one socket, by its `inode` and the inode of the program's network `namespace`.
-
-    `hints` are the places to check first, each a process or thread and a descriptor number.
-    """
+    """Locates a socket by its `inode` and its program's `namespace`. `hints` are (pid or tid, fd) to check first."""
 
     def __init__(self, namespace: int, inode: int, *hints: tuple[int, int]) -> None:
         self._namespace, self._inode, self._hints = namespace, inode, hints
@@ -30,10 +27,7 @@ class SocketFinder:
         return cls(procfs.network_namespace(call.tid), inode, (program.group(call.tid), number), (call.tid, number))
 
     def copy(self, may_exist: Callable[[], bool] = lambda: True) -> int:
-        """Return a new descriptor for the socket, or -1 if the program has closed it.
-
-        If `may_exist` returns False, the search through all processes is skipped.
-        """
+        """Return a copy of the socket, or -1 if it is closed. All processes are searched only if `may_exist()`."""
         for hint in self._hints:
             if (fd := self._copy(*hint)) >= 0:
                 return fd

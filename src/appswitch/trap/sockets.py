@@ -54,7 +54,7 @@ def copy_to_remote(options: Options, new: _socket.socket) -> None:
 
 
 class Admitted(NamedTuple):
-    """A header that has passed all checks, with the row and the table version that they were based on.
+    """Another host's identity header that has passed all checks, against this row and this version of the table.
 
     `source` is the IPv4 address, as a number, from which the header must come, or 0 for any.
     """
@@ -82,15 +82,15 @@ class Listener:
     inherited: list[tuple[int, int, bytes]] = field(default_factory=list)
     waiting: dict[int, WaitingCall] = field(default_factory=dict)  # the threads parked in accept(), oldest first
     acceptor: Acceptor | None = None  # accepts at the real port
-    former: Acceptor | None = None  # accepts outside the tunnel, for a while after the cluster becomes secure
+    former: Acceptor | None = None  # accepts at the previous real port, while a cluster moves into its tunnel
     handle: int = 0  # with `number`, the one-shot watch that reports new connections to the waiting threads
     number: int = -1
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     armed: bool = False
     held: bool = False  # whether `number` is a copy of the Unix listener, which a blocked accept() keeps open
-    windows: Windows = field(default_factory=Windows)  # replay protection for other hosts' headers in this epoch
+    windows: Windows = field(default_factory=Windows)  # replay protection for other hosts' identity headers
     accepted_by: dict[int, int] = field(default_factory=dict)  # the call site of each thread that has called accept()
     sigpipe_is_fatal: bool = False  # whether a Unix pair could kill one of those threads (sigpipe.py)
     accepts: int = 0
-    #: Verified headers by pattern. For a matching header, the compiled core checks only the MAC and the counter.
+    #: Verified headers by their constant part. For a match, the C extension checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)

@@ -11,10 +11,7 @@ _MAX_ADDRESSES = 65_536
 
 
 class SourcePorts:
-    """Hands out ports sequentially, so that connections from one address rarely share one (RFC 6056, 3.3).
-
-    Each worker uses a disjoint set of ports.
-    """
+    """Hands out ports in sequence, so that they rarely collide (RFC 6056, 3.3). Workers use disjoint sets."""
 
     def __init__(self, worker: int, workers: int) -> None:
         self._ports = range(_FIRST + worker, _LAST + 1, workers)

@@ -26,10 +26,7 @@ _NEGATIVE_CACHE_TIME = 10.0
 
 
 class TableWaiters:
-    """The connects that wait for the table to change, and their deadlines.
-
-    `held` has the destination of each such connect by socket cookie, including those that a signal has interrupted.
-    """
+    """The connects that wait for the table. `held` has their sockaddr by socket cookie, even after a signal."""
 
     def __init__(self, events: Events, table: Table) -> None:
         self._events, self._table = events, table

@@ -1,8 +1,8 @@
-"""Parks trapped calls that cannot be answered yet.
+"""Parks programs' trapped system calls that the worker cannot answer yet. The calling thread stays blocked.
 
 They are keyed by thread: the kernel does not report a cancelled call, but its thread eventually makes another. A mapped
-file lists the threads whose calls are unanswered. A dead worker's successor restarts exactly those calls, and the
-watchdog uses the file to find the program that blocks a worker.
+file has a *slot* for each unanswered call. If the worker dies, the next one makes exactly those threads repeat their
+calls. The watchdog uses the file to find the program that blocks a worker.
 """
 
 from __future__ import annotations
@@ -41,11 +41,11 @@ def deadline_of(sock: View, option: int) -> float:
 
 @dataclass(slots=True, eq=False)
 class WaitingCall:
-    """A parked call, created by `Pending.park`.
+    """A parked call, created by `PendingCalls.park`.
 
     It ends exactly once: by `answer`, by `resume`, at its deadline, or by `cancel`. It is cancelled when a signal turns
-    out to have interrupted it, when its thread blocks in another call, and when its program exits. In every case its
-    timer and watches are removed and its clean-ups run before the program gets an answer.
+    out to have interrupted it, when its thread blocks in another call, and when its program exits. Each of these uses
+    `with self:`, which removes the timer and runs the clean-ups on entry, and frees the call's slot on exit.
     """
 
     program: TrappedProgram
@@ -58,9 +58,7 @@ class WaitingCall:
     cancelled: bool = False
 
     def until(self, deadline: float, on_timeout: int | Callable[[], object]) -> None:
-        """Set or replace the monotonic deadline. `on_timeout` is an errno to fail with, or a function to resume
-        with.
-        """
+        """Set or replace the monotonic deadline. `on_timeout` is a code for `answer`, or a handler for `resume`."""
         self._stop_timer()
         if deadline < math.inf:
             self._timer = self._pending.events.call_at(
@@ -102,7 +100,7 @@ class WaitingCall:
                 pass
 
     def __enter__(self) -> None:
-        """End the wait. The block answers the call, and until it ends, a successor would restart the call."""
+        """End the wait. The slot stays until `__exit__`, so a crash before the answer does not lose the call."""
         self.done = True
         del self._pending.by_thread[self.call.tid]
         self._stop_timer()
@@ -121,7 +119,7 @@ class WaitingCall:
 class PendingCalls:
     """The unanswered calls of a worker, mirrored in a file that outlives it.
 
-    Each 64-bit slot has a program's number in the upper half and a thread id in the lower. Slot 0 is the current call.
+    Each 64-bit slot is `program number << 32 | thread id`. Slot 0 has the call being handled, from `begin` to `end`.
     """
 
     def __init__(self, path: str, events: Events) -> None:
@@ -142,7 +140,7 @@ class PendingCalls:
         self._left_over = sorted({stored[slot] & _TID for slot in slots})
 
     def left_over(self) -> list[int]:
-        """Return the threads that the previous worker left unanswered. Later calls return an empty list."""
+        """Return the threads that the previous worker left unanswered, on the first call only."""
         tids, self._left_over = self._left_over, []
         return tids
 
@@ -181,17 +179,16 @@ class PendingCalls:
         return True
 
     def free_slot(self, slot: int) -> None:
-        """Free the slot of a call that has ended."""
+        """Free the slot of a call that has ended. 0 means that it had none."""
         if slot:
             self._slots[slot] = 0
             self._free.append(slot)
 
 
 class PendingBinds:
-    """The cookies of the sockets that the worker is binding for programs, in a file that outlives it.
+    """The SO_COOKIEs of the sockets that the worker is binding for programs, in a file that outlives it.
 
-    If the worker dies between the bind() and its answer, the call is repeated, and must accept that the socket is
-    bound.
+    If the worker dies before it answers, the bind() is repeated, and must not fail because the socket is already bound.
     """
 
     def __init__(self, path: str) -> None:

@@ -1,6 +1,8 @@
-"""The state of a worker, which the handlers in `calls` and the `transports` share.
+"""The state of a worker, the process that answers programs' trapped socket calls. All its handlers share it.
 
-Nothing here may block, either on a program's descriptor or on another process.
+Nothing here may block, either on a program's descriptor or on another process. A *cookie* is a socket's SO_COOKIE. An
+*end* is the record of one connected socket, with the virtual addresses that its program sees. A *row* is a listener's
+entry in the service table, and its *real port* is the host's TCP port at which other hosts reach it.
 """
 
 from __future__ import annotations
@@ -71,7 +73,12 @@ class Connecting(Protocol):
 
 
 class Background(Protocol):
-    """The interface of `transports.background.BackgroundConnect`. `attempt` is a `transports.attempt.Attempt`."""
+    """A slow connect(), made on a second socket while the program holds a placeholder (`transports.background`).
+
+    `pending_error` answers SO_ERROR, and `connect_again` a repeated connect(); `attempt` is that call's `Attempt`.
+    `promised` means that SO_ERROR has already reported success. `fail` gives up with an errno. If the connection is
+    ready, `splice` has the gateway process copy data between it and the placeholder. `close` ends the connect.
+    """
 
     program: TrappedProgram
     promised: bool
@@ -96,10 +103,10 @@ class Reactions(Protocol):
         """Handle a row that was added to the table, or removed."""
 
     def on_late_note(self, worker: Worker, carrier: int, /) -> None:
-        """Handle a connection that was dequeued before its sender had written the note with its addresses."""
+        """Wait for a client's socket and addresses (the note) to arrive on the accepted Unix connection `carrier`."""
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
-        """Take over a connect that the compiled core started."""
+        """Take over a connect to another host that the C extension (native/) started, but cannot finish."""
 
 
 class Worker:
@@ -148,7 +155,7 @@ class Worker:
         self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
         #: The background connects, by the cookie of the placeholder socket that the program holds.
         self.background: Final[dict[int, Background]] = {}
-        #: The queue of `messages.Splice` to the gateway process, once the supervisor has sent it.
+        #: The channel that passes pairs of sockets to the gateway process, which copies data between them.
         self.splices: SupervisorLink | None = None
         self.decisions: Final = Decisions(
             self.table, Routes(self.table, settings.virtual_range, self.egress_gateways.all)
@@ -168,7 +175,6 @@ class Worker:
         self._failed_at: dict[str, float] = {}
 
     def set_worker_count(self, workers: int) -> None:
-        """Apply a larger number of workers."""
         self.settings = replace(self.settings, workers=workers)
         self.source_ports = SourcePorts(self.settings.index, workers)
         self.alone = self.listeners.alone = not self.settings.others_ends
@@ -244,10 +250,7 @@ class Worker:
     # connection ends --------------------------------------------------------------------------------
 
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:
-        """Return the end for this socket, even if another worker's program passed it on, or None.
-
-        Raises NestedNamespace if the socket belongs to a namespace that the program created.
-        """
+        """Return the socket's end from any worker, or None. Raises NestedNamespace if a program made its namespace."""
         end = self.ends.get(cookie)
         if end is None and not self.alone and self._is_an_end(sock):
             end = self.ends.find(cookie, self.settings.others_ends)
@@ -278,10 +281,11 @@ _VISIBLE_ERRORS = {
 
 
 def _open_table(path: str) -> Table:
-    """Open the table on descriptor numbers that programs rarely use, because `epoll.move` must never borrow them.
+    """Open the table on high descriptor numbers, which programs rarely use.
 
-    Closing one would drop our record locks on LMDB's lock file, and the next process to open the table would then reset
-    it.
+    To edit a program's epoll, `epoll.move` briefly puts the socket at the program's number in this process. If the
+    table were there, closing it would drop our record locks on LMDB's lock file, and the next process to open the table
+    would reset it. So its numbers go into `never_lent`, for which `epoll.move` forks instead.
     """
     last = min(_TABLE_MIN_FD, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
     fillers = [os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)]

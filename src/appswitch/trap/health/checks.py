@@ -1,4 +1,4 @@
-"""Schedules the health checks of one program, and writes their results to the service table."""
+"""Schedules the health checks of one program, and writes each result to the service table as a `Mark`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _FIRST_DELAY, _GROWTH = 0.1, 1.5
 
 
 class HealthChecks:
-    """Runs one program's checks, one at a time, from its creation on. For `runner`, see `Monitor.attach`."""
+    """Runs one program's checks, one at a time. `runner` is the socket to the process that runs commands, or -1."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, check: Check, runner: int) -> None:
         self._worker, self._program, self._check, self._runner = worker, program, check, runner

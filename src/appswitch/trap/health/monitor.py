@@ -43,7 +43,7 @@ class HealthMonitor:
                     worker.listeners.changed(row)
 
     def _follow_stop(self, number: int) -> None:
-        """Make a program's real ports refuse connections from the last step of its stop until `undrain`."""
+        """Make a program's ports refuse other hosts' connections, from the last step of its stop until `undrain`."""
         table, listeners = self._worker.table, self._worker.listeners
         mark = table.marks.of(number).get(DRAIN)
         for row in table.services(number, TCP):

@@ -33,9 +33,7 @@ _NO_RUNNER = "the process that runs the command (appswitch-check) has exited: re
 
 
 class CommandProbe:
-    """Asks `launch.check_runner` to run the command. Its socket comes from a client, so it may block or send
-    anything.
-    """
+    """Asks `launch.check_runner` to run the command. The socket `runner` is untrusted: it may block or send junk."""
 
     timeout_reason = "the command did not finish"
 
@@ -74,7 +72,7 @@ class CommandProbe:
 
 
 class ConnectionProbe:
-    """Puts a connection directly into the queue of the program's listener, bypassing policy and balancing."""
+    """Passes a socket straight to the program's Unix listener, over a *carrier* connection. No policy applies."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, check: Check, report: Report) -> None:
         self._worker, self._program, self._check, self._report = worker, program, check, report

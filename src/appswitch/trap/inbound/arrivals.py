@@ -1,6 +1,8 @@
-"""Admits connections from other hosts at a service's real port: reads the header, verifies it, and applies policy.
+"""Admits connections from other hosts at a listener's *real port*, the TCP port of this host that stands for it.
 
-A program sees a connection only after its header is verified, so a client without an identity never wakes it.
+Each starts with a header that has the client's identity, authenticated by a key of the cluster (`ring`). Only after the
+header is verified and policy allows it does the program get the socket, with a `Note` of its virtual addresses. Replays
+are detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header.
 """
 
 from __future__ import annotations
@@ -54,11 +56,10 @@ class Arrivals:
             min(MAX_WAITING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8), MAX_HEADERLESS
         )
         self._queued: dict[int, int] = {}
-        #: Handles a readable real port. The compiled core replaces it, and calls `take` for what it declines.
+        #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
 
     def new_acceptor(self, worker: Worker, listener: Listener) -> Acceptor:
-        """Return an acceptor that admits the connections to the listener's real port."""
 
         def on_accept(fd: int, address: tuple[str, int]) -> None:
             self.admit(worker, listener, socket_of(fd), address[:2])
@@ -67,7 +68,7 @@ class Arrivals:
         return Acceptor(worker.events, listener.real, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
 
     def take(self, worker: Worker, listener: Listener) -> None:
-        """Admit the connections that wait at a listener's real ports."""
+        """Admit the connections that wait at a listener's real port, and at its previous one if that is still open."""
         for acceptor in (listener.former, listener.acceptor):
             if acceptor is not None:
                 acceptor.accept_pending()
@@ -141,17 +142,17 @@ class Arrivals:
 
 
 def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tuple[int, Header | None]:
-    """Return the header's size and the verified header, or None for it if the listener no longer takes remote
-    clients.
-    """
+    """Return the header's size and the verified header, which is None if the listener takes no remote clients."""
     size, ring = proxy2.size(data), worker.hosts.ring
     if len(data) < size:
         raise Truncated(size)
     if ring is None or listener.row.state != "up":
         return size, None
     program = worker.programs.get(listener.row.program)
-    sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
-    header = verify(data[:size], ring, listener.row, listener.windows, sandbox)
+    container_network = (
+        None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
+    )
+    header = verify(data[:size], ring, listener.row, listener.windows, container_network)
     check_source(worker.table, source, header.party)
     return size, header
 
@@ -162,7 +163,7 @@ def _log_rejection(listener: Listener, address: tuple[str, int], refused: Header
 
 
 def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version: int, source: str | None) -> None:
-    """Let the compiled core admit this client's next headers, until the table changes."""
+    """Let the C extension admit this client's next headers without Python, until the table's `version` changes."""
     client, _, server, port, tags, instance, epoch, sender, _, party = header
     if epoch != listener.row.epoch:
         return  # the epoch has just been renewed

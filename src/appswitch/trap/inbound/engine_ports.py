@@ -1,6 +1,6 @@
-"""Decides where a container's listener is opened in its engine's network namespace, and which clients it admits there.
+"""Decides where a container's listener is opened in its *sandbox*, and which clients it admits there.
 
-A *sandbox* is that namespace, as the service table records it.
+A sandbox is the network namespace that the container engine (Docker, Kubernetes) made, as the service table records it.
 """
 
 from __future__ import annotations
@@ -73,9 +73,7 @@ def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:
 
 
 def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
-    """Return whether root made this connection on this host, as the kubelet does. A forwarded one has no local
-    socket.
-    """
+    """Return whether root connected from this host, as the kubelet does. A forwarded client has no socket here."""
     with suppress(OSError):
         address, port = sock.getsockname()[:2]
         return sock_diag.tcp_owner(client, (pack(address), port)) == 0
@@ -83,7 +81,7 @@ def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
 
 
 def local_address(container: Container, row: Service, sock: _socket.socket, client: bytes) -> bytes:
-    """Return the address that the server sees as its own."""
+    """Return the address that the server sees as its own: with `engine_first`, the one that the engine assigned."""
     if (container.engine_first and row.bound != row.vip) or is_loopback(client):
         with suppress(OSError, ValueError):
             return pack(sock.getsockname()[0])

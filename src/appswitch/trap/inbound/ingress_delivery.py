@@ -21,7 +21,8 @@ def deliver(
 ) -> list[Service] | None:
     """Offer the socket to the instances in order. If one takes it, close it here and return None.
 
-    Otherwise return the instances whose queues are full. The others have closed their listeners.
+    Otherwise return those whose queues are full; the rest are closed. `note_for` gives the addresses that a server
+    sees.
     """
     taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
     if taken is None:

@@ -1,7 +1,6 @@
 """Routes a client at a port of `--open`: peeks at its Host header, and hands the socket to a program of that name.
 
-No data is consumed, so the program reads the request from its first byte. A client that cannot be delivered gets an
-HTTP error.
+No data is consumed, so the program reads the whole request. A client that cannot be delivered gets an HTTP error.
 """
 
 from __future__ import annotations
@@ -91,9 +90,7 @@ class OpenedArrivals:
     # stages -----------------------------------------------------------------------------------------
 
     def _enter(self, stage: _Stage, client: _Client, on_timeout: Callable[[_Client], None]) -> None:
-        """Add a client to a stage. If that is full, the oldest client times out early, so idle ones block no new
-        ones.
-        """
+        """Add a client to a stage. If that is full, its oldest client times out early, so idle ones block nobody."""
         if len(stage) >= MAX_WAITING:
             on_timeout(next(iter(stage)))
         stage[client] = None
@@ -179,11 +176,11 @@ class OpenedArrivals:
             self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
 
     def _deliver(self, client: _Client, rows: list[Service]) -> list[Service] | None:
-        """Like `deliver`, but try the other listeners if the most specific ones turn out to be closed."""
+        """Return None if delivered, else the listeners with full queues. Tries the most specific listeners first."""
 
         def note_for(row: Service) -> Note:
-            peer, own = opening.visible_addresses(row, client.address)
-            return Note(INGRESS, peer, client.port, own, row.port)
+            peer, local = opening.visible_addresses(row, client.address)
+            return Note(INGRESS, peer, client.port, local, row.port)
 
         balancer = self._worker.balancer
         reset_on_close(client.sock)  # accept() undoes this

@@ -30,9 +30,7 @@ class OpenedPorts:
         self.arrivals = OpenedArrivals(worker)
 
     def add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
-        """Take ownership of `fd`. It replaces an earlier socket, which the supervisor may have shut down and
-        rebound.
-        """
+        """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
         acceptor = Acceptor(
             self._worker.events, fd, lambda new, _: self.arrivals.admit(new), self._worker.handle_fd_shortage
         )

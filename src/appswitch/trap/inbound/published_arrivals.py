@@ -238,12 +238,12 @@ class PublishedPorts:
         worker.balancer.count(ordered)
 
         def note_for(row: Service) -> Note:
-            own = (
+            local = (
                 server_address(row, client)
                 if container is None
                 else engine_ports.local_address(container, row, sock, client)
             )
-            return Note(INGRESS, client, port, own, row.port)
+            return Note(INGRESS, client, port, local, row.port)
 
         full = deliver(worker, sock, client, ordered, note_for)
         if full is None:

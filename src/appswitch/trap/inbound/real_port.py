@@ -34,11 +34,7 @@ log = logging.getLogger("appswitch.worker")
 
 
 class RealPorts:
-    """Opens, watches and closes the real ports of this worker's listeners.
-
-    `new_acceptor` returns an acceptor for a listener's real port. `store` gives the supervisor copies of a listener's
-    descriptors.
-    """
+    """The real ports of this worker's listeners. `store` gives the supervisor copies of a listener's descriptors."""
 
     def __init__(
         self,
@@ -68,9 +64,7 @@ class RealPorts:
             self._begin_epoch(listener)
 
     def _needs_port(self, row: Service) -> bool:
-        """Return whether a row needs a real port. In a cluster even a loopback listener does: its virtual IP may span
-        hosts.
-        """
+        """Return whether a row needs a real port. In a cluster even loopback does: its virtual IP may span hosts."""
         return not row.alone and bool(self._hosts.node.host or not row.own_only)
 
     def _begin_epoch(self, listener: Listener) -> None:
@@ -141,10 +135,7 @@ class RealPorts:
             listener.former = None
 
     def _move_into_tunnel(self, listener: Listener) -> bool:
-        """Open a port inside the tunnel, and return whether that was possible.
-
-        Both ports accept the same headers for a while, so that no connect fails.
-        """
+        """Move to a port in the cluster's WireGuard tunnel, if possible. The old port (`former`) accepts a while."""
         node, row, windows = self._hosts.node, listener.row, listener.windows
         if not (isinstance(windows, PersistentWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
             return False

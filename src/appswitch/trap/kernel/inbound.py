@@ -1,7 +1,8 @@
-"""The fallback to a listener of the kernel generator: for clients without hooks, published ports and health checks.
+"""Brings ordinary clients to a server whose sockets are handled by BPF programs (*hooks*) instead of by traps.
 
-They connect to its Unix listener, as for any other program. The worker accepts each connection there, registers it with
-the listener's BPF gate, connects over loopback, and has the gateway process splice the two sockets.
+Such clients, published ports and health checks pass their connection (`near`) to its Unix listener, as for any program.
+The worker takes it there, and connects to the server's TCP listener over loopback (`far`), after registering with its
+*gate*, a BPF filter that admits only known clients. The gateway process then *splices* the two: it copies their data.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
 
 
 def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
-    """Pass two sockets to the gateway process, and close them here. The standby has no gateway, so it resets them."""
+    """Pass two sockets to the gateway process, and close them here. If there is no gateway, reset them."""
     if worker.splices is None:
         tcp.reset_on_close(near)
         tcp.reset_on_close(far)

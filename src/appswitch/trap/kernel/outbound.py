@@ -1,7 +1,7 @@
-"""The fallback from a client of the kernel generator: its hooks have connected it to the worker, which routes it.
+"""Routes the connects that a program's BPF programs (*hooks*) could not complete, and redirected to the worker.
 
-A server on this host gets the accepted socket itself. Any other connection is spliced by the gateway process. The
-program's connect() has already succeeded, so it sees a failure as a reset.
+A server on this host gets the accepted socket itself. For any other, the gateway process copies the data (`splice`).
+The program's connect() has already succeeded, so it sees a failure as a reset.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _DNS_PORT = 53
 
 
 class FallbackPort:
-    """The gated listener on the host's loopback to which one program's fallback connects go. Owns `fd`."""
+    """The loopback listener that gets one program's redirected connects. BPF keeps others out. Owns `fd`."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, hooks: Hooks, fd: int) -> None:
         self._worker, self._program, self._hooks = worker, program, hooks
@@ -65,7 +65,7 @@ class FallbackPort:
 
 
 class _FallbackConnect(DetachedConnect):
-    """One fallback connect. `near` is the worker's side of the program's connection."""
+    """One redirected connect. `near` is the worker's side of the program's connection; `end` has its addresses."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, end: End, near: _socket.socket) -> None:
         super().__init__(worker, program, end)

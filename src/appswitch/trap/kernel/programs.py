@@ -1,8 +1,8 @@
-"""Handles socket(), bind() and listen() for the programs that use the kernel generator.
+"""Handles socket(), bind() and listen() for programs whose other calls are handled by BPF programs (*hooks*).
 
 Their TCP sockets belong to the host's namespace, and bind() only assigns a virtual address. A *twin* of the socket in
-the program's private namespace produces the errors that the kernel would, and a listener's twin reserves its port
-there.
+the program's private namespace produces the kernel's errors, and a listener's twin reserves its port there. A listener
+really listens at a *real port* of the host, behind a *gate*: a BPF filter that admits only known clients.
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ _OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
 
 
 class KernelGenerator(SeccompGenerator):
-    """Delivers the remaining trapped calls by seccomp. The compiled core does not serve this type."""
+    """Delivers the remaining trapped calls by seccomp. It is a separate type so that the C extension skips it."""
 
     __slots__ = ()
 
@@ -155,7 +155,7 @@ class KernelCalls:
         with closing(_twin(program, sock, state)) as twin:
             self._bind_twin(program, twin, raw)
             address, port = listen.name_of(twin)
-        if state.bound or not tcp.has_failed(sock):
+        if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
             raise Failure(errno.EINVAL)
         hooks.set_state(sock, state._replace(local=address, local_port=port, bound=True))
         if not program.reply(call):
@@ -195,17 +195,13 @@ class KernelCalls:
         worker.compiled_maps.reply_when_current(program, call)
 
     def _open(self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
-        """Open the real listener. Its row describes a Unix listener, as for any program, but the worker accepts
-        there.
-        """
+        """Listen at a real port, and publish a Unix listener at which the worker accepts clients without hooks."""
         worker, identity, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
         address, port = listen.name_of(twin)
         state = hooks.state(sock)._replace(local=address, local_port=port, bound=True, program=program.number)
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, identity.source4, identity.source6)
         wildcard = "0.0.0.0" if twin.family == AF_INET else "::"
-        ports = (
-            worker.hosts.node.port_range if identity.named else None
-        )  # other hosts never connect to an unnamed program
+        ports = worker.hosts.node.port_range if identity.named else None  # other hosts reach only named programs
         try:
             real_port = hooks.listen(sock, state, gate, backlog, wildcard, ports)
         except OSError as error:
