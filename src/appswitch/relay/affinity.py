@@ -1,6 +1,6 @@
-"""Remembers which instance serves each UDP conversation, so that it survives a restart of either host's relay.
+"""Remembers which instance (one program's UDP port) serves each UDP conversation, even across a restart of a relay.
 
-Each such record is a "pin", which `pins.py` stores in a file.
+Each such record is a "pin", stored by `pins.py`. A `Key` is a datagram's addresses and ports.
 """
 
 from __future__ import annotations

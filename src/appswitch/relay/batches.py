@@ -22,7 +22,6 @@ def segment(packet: bytes, offload: Unfinished) -> Iterator[bytes]:
 
 
 def _with_payload(packet: Packet, payload: bytes) -> bytes:
-    """Return a packet with the headers of `packet` and the single datagram `payload`."""
     length = _UDP_HEADER + len(payload)
     datagram = packet.raw[packet.l4_offset : packet.l4_offset + 4] + length.to_bytes(2, "big") + b"\0\0" + payload
     # The checksum is optional in IPv4 (RFC 768), and nothing can corrupt the packet from here on.

@@ -35,7 +35,7 @@ MAX_ROWS = 256
 _SCAN_TIME_SHARE = 0.05
 #: How many workers' messages are read before the event loop serves others.
 _READS_PER_EVENT = 200
-# Ip_local_port_range: assumed to be chosen by the kernel, unless bind(2) named the port.
+# The default ip_local_port_range. The kernel is assumed to have chosen such a port, unless bind(2) named it.
 _EPHEMERAL = range(32768, 61000)
 
 log = logging.getLogger("appswitch.relay")
@@ -110,7 +110,6 @@ class BoundPorts:
             self._scan(program)
 
     def on_retag(self, program: RelayProgram) -> None:
-        """Update the program's rows after a change of its tags."""
         if program in self._explicit_cookies:
             self._scan(program)
 
@@ -159,18 +158,13 @@ class BoundPorts:
             self._loop.change(program.diag.socket.fileno(), 0)
 
     def _scan(self, program: RelayProgram, unconfirmed_ports: Collection[int] = ()) -> None:
-        """Read the program's bound sockets from the kernel, and update its rows.
-
-        `unconfirmed_ports` are ports that an unreported bind(2) may have named explicitly.
-        """
+        """Read the bound sockets and update the rows. An unreported bind(2) may have named `unconfirmed_ports`."""
         diag = program.diag
         assert diag is not None
         started_at = time.monotonic()
         try:
             diag.read_notifications()
-            self._loop.cancel(
-                self._scan_timers.pop(program, 0)
-            )  # a socket that closes from here on schedules a new scan
+            self._loop.cancel(self._scan_timers.pop(program, 0))  # any later close schedules a new scan
             sockets = diag.bound()
             self._explicit_cookies[program].update(sock.cookie for sock in sockets if sock.port in unconfirmed_ports)
             self._update_rows(program, sockets)

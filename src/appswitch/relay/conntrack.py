@@ -35,14 +35,13 @@ class Rewrite(NamedTuple):
 
 
 class UdpFlow:
-    """One conversation.
+    """One conversation, started by `owner`. At `expires_at` it ends even if it is active.
 
-    `owner` started it, `last_seen` is the time of its last datagram, and at `expires_at` it ends even if it is active.
-    `keys` lists the (owner, key) of each of its hops, the first datagram's first. `peer` is the caller's data about the
-    other side. `offload_countdown` counts the datagrams until it is reported to `offload`; 0 means never. `allowed` is
-    the (client, server, port) that policy allowed (`cut.py`), and `pin` its key in `affinity.py`. `checked_version` is
-    the table version at which its route was last confirmed. `routed` means that it goes to an address that a container
-    engine assigned.
+    `keys` has the (owner, key) of each hop, the first datagram's first. `peer` is the caller's data on the other side.
+    `offload_countdown` counts the datagrams until the kernel may take over (`offload/`); 0 means never. `allowed` is
+    the (client, server, port) that policy allowed, for later rechecks. `pin` is the key of its saved instance
+    (`affinity.py`), and `checked_version` the service table's version when its route was last confirmed. `routed` means
+    that it goes to an address that a container engine assigned.
     """
 
     __slots__ = (
@@ -68,7 +67,7 @@ class UdpFlow:
 
 
 class Hop:
-    """One direction of a flow: where one owner's datagrams with one key go. Only the caller interprets `to`."""
+    """One direction of a flow: matching datagrams go to `to` (opaque here), rewritten by `change` if there is one."""
 
     __slots__ = ("change", "flow", "to")
 
@@ -124,18 +123,12 @@ class FlowTable:
         return hop
 
     def find_any_port(self, owner: Owner, key: Key) -> Hop | None:
-        """Return the newest reply hop that matches the key except for its source port.
-
-        This lets a server reply from a port other than the one that the client sent to, as TFTP does.
-        """
+        """Return the newest reply hop that matches all but the source port: a TFTP server replies from a new one."""
         hops = self._reply_hops[owner].get(_without_source_port(key)) if owner in self._reply_hops else None
         return hops[-1] if hops else None
 
     def create(self, owner: Owner, now: float, lifetime: float = inf, limit: int | None = None) -> UdpFlow:
-        """Create a flow that expires after `lifetime` seconds.
-
-        Others are evicted if the table is full, or if the owner is at its limit, which `limit` overrides.
-        """
+        """Create a flow that lasts `lifetime` seconds, evicting others at a limit. `limit` replaces the owner's."""
         if len(self._started_by[owner]) >= (limit or self._max_per_owner):
             self._evict(owner, now)
         elif self._count >= self._max_total:
@@ -214,7 +207,6 @@ class FlowTable:
 
 
 def _without_source_port(key: Key) -> Key:
-    """Return the key without its source port."""
     return key[:-4] + key[-2:]
 
 

@@ -19,7 +19,7 @@ from appswitch.table.store import Table
 
 
 class Cuts:
-    """Checks all conversations against policy whenever a cut is requested."""
+    """Rechecks each conversation when a cut is requested. `flow.allowed` is its (client, server, port), if known."""
 
     def __init__(self, loop: EventLoop, table: Table, flows: FlowTable) -> None:
         self._loop, self._table, self._flows = loop, table, flows
@@ -40,8 +40,8 @@ class Cuts:
     def _may_stay(self, access: Access, flow: UdpFlow) -> bool:
         """Return whether the current policy lets the conversation continue."""
         remote = flow.peer if isinstance(flow.peer, RemotePeer) else None
-        # Without a row, only the server's host knows the server's tags. If its copy of the client's tags is outdated,
-        # neither host can decide. The conversation is then dropped, and its next datagram is checked again.
+        # If the server has no row in the service table, only its host knows its tags. If that host's copy of the
+        # client's tags is outdated, neither can decide: the conversation is dropped, and its next datagram rechecked.
         judged_elsewhere = remote is None or not remote.retagged
         if flow.allowed is None:
             return judged_elsewhere
@@ -54,7 +54,7 @@ class Cuts:
         return access.verdict(*parties, port, UDP, routed=flow.routed).allowed
 
     def _party(self, access: Access, side: RelayProgram | Sandbox | Party) -> Party:
-        """Return one side of a conversation as policy sees it, using a sandbox's current record."""
+        """Return one side of a conversation as policy sees it, rereading a `Sandbox` (a container's networks)."""
         if isinstance(side, Sandbox):
             side = self._table.sandboxes.get(side.id, side.host) or side
         return _party(access, side)

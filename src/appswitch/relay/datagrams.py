@@ -1,8 +1,9 @@
 """Routes the UDP datagrams that programs send: once per conversation, with the result kept in `conntrack.py`.
 
-No UDP call is trapped: programs use ordinary sockets, and what they send arrives here as packets from their devices. A
-conversation leads to a program on this host, to another host's relay, or outside, and this file hands it to the module
-for that case. A local packet is usually delivered unchanged, because its source is already a virtual address.
+No UDP call is trapped: what programs send arrives here as packets from their devices. A conversation (flow) leads to a
+program on this host, to another host's relay, or outside, and this file hands it to the module for that case. A hop is
+one direction of a flow, and `hop.to` its target. A row is an entry of the service table: one instance of a service. A
+pin is the saved choice of an instance, and an epoch is the random id of one run of a relay or gateway process.
 """
 
 from __future__ import annotations
@@ -182,7 +183,6 @@ class UdpRouter:
             self._table.set_relay("", self._relays.endpoint)
 
     def attach(self, program: RelayProgram) -> None:
-        """Start forwarding datagrams from and to a program."""
         if program.identity is not None:
             self._programs[program.id] = program
             self._by_vip.setdefault(program.identity.vip, []).append(program)
@@ -196,7 +196,6 @@ class UdpRouter:
             self._health.update(program)
 
     def retag(self, program: RelayProgram, tags: Tags) -> None:
-        """Give a program new tags, and update its rows and conversations."""
         if program.identity is not None:
             changed = {key for key, _ in set(tags) ^ set(program.identity.tags)}
             program.identity = replace(program.identity, tags=tags)
@@ -225,7 +224,6 @@ class UdpRouter:
                 self._by_vip.pop(program.identity.vip, None)
 
     def close(self) -> None:
-        """Close the relay's UDP sockets and table watchers."""
         self._egress.close()
         self._cuts.close()
         self._sandboxes.close()
@@ -329,7 +327,6 @@ class UdpRouter:
         )
 
     def _refuse(self, program: RelayProgram, packet: Packet, reason: Reason) -> None:
-        """Send the program an ICMP error about its packet."""
         answer = packets.unreachable(packet, reason)
         if answer is not None:
             self._write(program, answer)
@@ -443,7 +440,6 @@ class UdpRouter:
     def _begin_by_gateway(
         self, program: RelayProgram, packet: Packet, key: bytes, decision: ByGateway, now: float
     ) -> Hop:
-        """Start an outside conversation through an egress gateway."""
         identity, destination = program.identity, packets.table_form(packet.destination)
         assert identity is not None
         gateway = self.gateways.pick(decision.gateways, program.id, identity.vip, destination)
@@ -456,9 +452,9 @@ class UdpRouter:
     def _receivers(
         self, program: RelayProgram, destination: bytes, source_port: int, port: int
     ) -> tuple[list[Service], bool]:
-        """Return the datagram's possible receivers on all hosts, and whether any program has the address.
+        """Return the possible receivers on all hosts, and whether any program has the address (`known`).
 
-        For programs on this host, the kernel is asked instead of the table, whose rows may be behind.
+        Local ones come from the kernel. The table's local rows, which have a socket `cookie`, may be outdated.
         """
         identity = program.identity
         assert identity is not None

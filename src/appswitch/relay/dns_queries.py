@@ -83,7 +83,7 @@ class DnsQueries:
         submit = partial(self._resolvers.submit, program_id=program_id, program=asker, over_tcp=over_tcp, server=server)
         try:
             decision = self._decide(query, self._view(asker, self._find), over_tcp=over_tcp)
-            is_fallback = (
+            is_fallback = (  # the container engine's DNS is asked first, and the table's answer is only a fallback
                 isinstance(decision, Reply)
                 and asker is not None
                 and asker.engine_first
@@ -111,12 +111,10 @@ class DnsQueries:
         return None
 
     def record(self, asker: RelayProgram | None, query: bytes, reply: bytes) -> None:
-        """Record a reply that was delivered from the table."""
         if self._recording is not None and asker is not None:
             self._recording.record_table_answer(asker, query, reply)
 
     def _with_recording(self, asker: RelayProgram | None, query: bytes, deliver: OnAnswer) -> OnAnswer:
-        """Wrap `deliver` so that the answer is also recorded."""
         return deliver if self._recording is None or asker is None else self._recording.watch(asker, query, deliver)
 
     def _view(

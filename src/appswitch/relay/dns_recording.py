@@ -1,4 +1,4 @@
-"""Records what DNS answers reveal: failed lookups, which appear as flows, and the names of outside addresses."""
+"""Records what DNS answers reveal: failed lookups, for `appswitch flows`, and the names of outside addresses."""
 
 from __future__ import annotations
 
@@ -106,8 +106,8 @@ class DnsRecording:
         if now >= self._similar_until:
             self._similar, self._similar_until = {}, now + INTERVAL
         if name not in self._similar and len(self._similar) < MAX_SEARCHES:
-            known = _known_names(self._table, self._table.version())
-            self._similar[name] = similar_names(name, known, 8, 0.7)
+            service_names = _known_names(self._table, self._table.version())
+            self._similar[name] = similar_names(name, service_names, 8, 0.7)
         access = self._table.policy.access()
         client = access.party(asker.identity)
         for other in self._similar.get(name, ()):

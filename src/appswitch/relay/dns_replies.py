@@ -16,10 +16,7 @@ _FLAGS = MESSAGE_OFFSET + 2
 
 
 class DnsReplyCache:
-    """The reply cache. `version` returns the service table's version.
-
-    Entries are per asker, because links, scopes and `--wait-for` give one name different meanings.
-    """
+    """Caches per asker, because a name's meaning depends on who asks. `version` returns the table's version."""
 
     def __init__(self, version: Callable[[], int]) -> None:
         self._read_version, self._version = version, -1

@@ -59,7 +59,6 @@ class DnsStreams:
         self._acceptor.start()
 
     def __len__(self) -> int:
-        """Return the number of open connections."""
         return len(self._open)
 
     def close(self) -> None:
@@ -75,7 +74,6 @@ class DnsStreams:
             pass
 
     def on_closed(self, connection: _Connection) -> None:
-        """Forget a connection that has closed."""
         self._open.discard(connection)
         if isinstance(connection, _Stream):
             self._programs[connection.program] -= 1
@@ -136,11 +134,9 @@ class _Connection:
         self._idle_timer.start(streams.idle_timeout)
 
     def on_events(self, events: int) -> None:
-        """Handle the socket's epoll events."""
         raise NotImplementedError
 
     def close(self) -> None:
-        """Close the connection. Closing it again does nothing."""
         if not self.closed:
             self.closed = True
             self._idle_timer.cancel()
@@ -247,7 +243,6 @@ class _Stream(_Connection):
         return self._unanswered >= MAX_PIPELINED or len(self._out) >= MAX_UNSENT
 
     def _take_query(self) -> bytes | None:
-        """Remove and return the next complete query from the buffer, or None."""
         if not self._has_query():
             return None
         end = 2 + int.from_bytes(self._in[:2], "big")

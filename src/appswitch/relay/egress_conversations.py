@@ -1,7 +1,6 @@
 """Forwards UDP conversations with outside addresses through sockets of the host, like a NAT.
 
-Filtering is address-dependent: an address to which a program's socket has sent may reply from any port, and datagrams
-from all other addresses are dropped.
+Filtering is address-dependent: only addresses to which a program's socket has sent may reply, but from any port.
 """
 
 from __future__ import annotations
@@ -32,10 +31,10 @@ class OutsidePeer(NamedTuple):
 
 
 class EgressConversations:
-    """The outside conversations of all programs.
+    """The outside conversations of all programs. Each has one hop (an entry of the conntrack table `flows`).
 
-    They are in the shared table `flows`. A hop's `to` is an `OutsidePeer`, and its `change` is the rewrite for replies.
-    `deliver` writes a packet to a program, and `refuse` an ICMP error about one. For `is_open`, see `FlowTable`.
+    A hop's `to` is an `OutsidePeer`, and its `change` is the rewrite for replies. `deliver` writes a packet to a
+    program, and `refuse` an ICMP error about one. `is_open` returns whether a program still has the sending socket.
     """
 
     def __init__(
@@ -72,7 +71,6 @@ class EgressConversations:
         return hop
 
     def send(self, program: RelayProgram, packet: Packet, hop: Hop, now: float) -> None:
-        """Send a program's datagram or batch to the outside."""
         egress_socket, address = hop.to
         for payload in packet.payloads:
             self._stats.add("datagrams")
@@ -137,7 +135,6 @@ class EgressConversations:
                 self._drop_flows(egress_socket)
 
     def close(self) -> None:
-        """Close all of the host's sockets."""
         for egress_socket in self._egress_sockets.all():
             self._drop_flows(egress_socket)
 

@@ -1,4 +1,4 @@
-"""Chooses egress gateways for programs' datagrams, and sends their DNS queries through those gateways."""
+"""Chooses egress gateways (hosts that reach the outside for others) for UDP, and sends DNS queries through them."""
 
 from __future__ import annotations
 
@@ -31,10 +31,7 @@ class _PendingQuery(NamedTuple):
 
 
 class DatagramGateways:
-    """The cluster's egress gateways, for UDP.
-
-    `on_change` is called when conversations may have lost their gateway; see `is_stale`.
-    """
+    """The gateways, each known by its `epoch` (random per run). `on_change` tells the caller to check `is_stale`."""
 
     def __init__(self, loop: EventLoop, table: Table, relays: PeerRelays, on_change: Callable[[], None]) -> None:
         self._relays, self._notify_change, self._gateways = relays, on_change, EgressGateways(table, UDP)
@@ -60,7 +57,6 @@ class DatagramGateways:
         self._notify_change()
 
     def _reload(self) -> None:
-        """Rebuild `resolvers` and `available` from the current gateways."""
         rows = self._gateways.all()
         self.available = bool(rows)
         servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)
@@ -73,7 +69,7 @@ class DatagramGateways:
         return gateway
 
     def is_stale(self, program: int, destination: bytes, epoch: bytes) -> bool:
-        """Return whether a conversation's gateway is gone, or the program has failed over. Draining moves none."""
+        """Return whether the gateway is gone, or the program has failed over from it. A draining one is not stale."""
         row = next((row for row in self._gateways.all() if row.epoch == epoch), None)
         return row is None or (
             row.state in OPEN and self._gateways.chosen(program, destination) not in (None, row.host)

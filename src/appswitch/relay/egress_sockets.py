@@ -40,10 +40,7 @@ Address = tuple[str, int]
 
 
 class EgressSocket:
-    """The host's socket that stands for a program's socket, which is at the packed address `source` and `port`.
-
-    `peers` holds the caller's data about each peer, by host and then by port.
-    """
+    """Stands for a program's socket at packed `source` and `port`. `peers` has the caller's data by host and port."""
 
     __slots__ = ("last_used", "peers", "port", "program", "sock", "source", "tos")
 
@@ -157,7 +154,6 @@ class EgressSockets:
                     self._on_receive(egress, address[:2], None, code)
 
     def close(self, egress: EgressSocket) -> None:
-        """Close an egress socket. Closing it again does nothing."""
         if (timer := self._open.pop(egress, None)) is not None:
             timer.cancel()
             sockets = self._by_program[egress.program.id]
@@ -169,7 +165,6 @@ class EgressSockets:
             egress.sock.close()
 
     def all(self) -> list[EgressSocket]:
-        """Return all open egress sockets."""
         return list(self._open)
 
     def _check_idle(self, egress: EgressSocket) -> None:

@@ -1,7 +1,7 @@
 """Receives UDP that arrives for a container over its engine's network (Docker's bridge, for example). IPv4 only.
 
 The program runs in a namespace of its own, so the relay binds the same ports in the engine's namespace (the sandbox),
-and forwards datagrams between the two.
+and forwards between the two. A hop is a conntrack entry for one direction, keyed by addresses and ports.
 """
 
 from __future__ import annotations
@@ -41,10 +41,7 @@ _UNSPECIFIED = bytes(4)
 
 
 class EnginePeer(NamedTuple):
-    """A peer on the engine's network.
-
-    `engine_address` is the address that it sends to, if known. `local_address` is where the program receives that.
-    """
+    """A peer that sends to `engine_address` (zeros if unknown), which the program receives at `local_address`."""
 
     sock: socket.socket
     address: tuple[str, int]
@@ -107,7 +104,9 @@ class EnginePorts:
         flow = self._flows.create(program.id, now)
         peer = EnginePeer(sock, (packets.text(packet.destination), port), _UNSPECIFIED, packet.source)
         # The peer's reply may arrive at any address of the sandbox.
-        self._add_hops(flow, program, peer, key[4:], {own for own in program.engine_addresses if own != packet.source})
+        self._add_hops(
+            flow, program, peer, key[4:], {address for address in program.engine_addresses if address != packet.source}
+        )
         return self._flows.add_hop(flow, program.id, key, peer)
 
     def _add_hops(
@@ -119,7 +118,6 @@ class EnginePorts:
                 self._flows.add_hop(flow, program.id, source + key_tail, peer)
 
     def _on_readable(self, program: RelayProgram, sock: socket.socket, port: int, _events: int) -> None:
-        """Deliver the datagrams that have arrived at one port to the program."""
         for _ in range(_READS_PER_EVENT):
             try:
                 payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO.size))

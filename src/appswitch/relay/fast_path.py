@@ -32,9 +32,9 @@ _DATAGRAMS_PER_PACKET = 8
 
 
 class FastPath:
-    """Forwards the packets of one program.
+    """Forwards the packets of one program. `hops` maps their addresses and ports to a conntrack entry.
 
-    `hops` is that program's part of the connection tracking table. `record` is called when a flow is due for offload.
+    An entry's `to` is the receiver, and `change` its rewrite. `record` is called when the kernel may take a flow over.
     """
 
     def __init__(
@@ -49,7 +49,7 @@ class FastPath:
         self._kind = kind = program.kind
         self._ip_offset = ip_offset = device.PREFIX_SIZE[kind]
         self._link = device.LINK_HEADER_SIZE[kind]
-        self._has_header = ip_offset > self._link
+        self._has_header = ip_offset > self._link  # a virtio-net header precedes the link header
         self._min_frame = ip_offset + _V4 + _UDP_HEADER
         # Offsets of the fields in a frame, computed once for each IP version.
         self._key4, self._key6 = slice(ip_offset + 12, ip_offset + 24), slice(ip_offset + 8, ip_offset + 44)
@@ -74,10 +74,7 @@ class FastPath:
         return {vnet.pack(offload, len(link)) + link: True, vnet.pack(vnet.FINISHED, len(link)) + link: False}
 
     def forward(self, frame: bytes, now: float, more: bool) -> int:
-        """Forward a frame, and return its cost in packets, or 0 if it needs the slow path.
-
-        If `more` frames may follow immediately, it can be buffered until `flush`.
-        """
+        """Return the frame's cost in packets, or 0 for the slow path. With `more`, it may wait for `flush`."""
         ip_offset = self._ip_offset
         if len(frame) < self._min_frame:
             return 0
@@ -137,8 +134,8 @@ class FastPath:
         return 1
 
     def _fits_batch(self, frame: bytes) -> bool:
-        one, other = self._shared_slices
-        return len(frame) == len(self._buffered[0]) and (frame[one], frame[other]) == self._shared_bytes
+        first_slice, second_slice = self._shared_slices
+        return len(frame) == len(self._buffered[0]) and (frame[first_slice], frame[second_slice]) == self._shared_bytes
 
     def _start_batch(self, frame: bytes, hop: Hop) -> bool:
         """Start a batch with this datagram. Return False if it cannot be coalesced."""
@@ -154,8 +151,8 @@ class FastPath:
         if int.from_bytes(frame[offset + 4 : offset + 6], "big") != len(frame) - offset:
             return False
         self._buffered, self._hop, self._max_batch = [frame], hop, min(vnet.MAX_SEGMENTS, _MAX_PAYLOAD // size)
-        self._shared_slices = one, other = self._shared_slices4 if v4 else self._shared_slices6
-        self._shared_bytes = frame[one], frame[other]
+        self._shared_slices = first_slice, second_slice = self._shared_slices4 if v4 else self._shared_slices6
+        self._shared_bytes = frame[first_slice], frame[second_slice]
         return True
 
     def flush(self) -> None:

@@ -1,6 +1,6 @@
-"""Keeps `Program.failing` in step with health checks.
+"""Keeps `RelayProgram.failing` in step with health checks.
 
-Datagrams for a failing program must take the relay's slow path, where they can fail over to another instance.
+Datagrams for a failing program must take the relay's slow path, not the kernel's offload, so that they can fail over.
 """
 
 from __future__ import annotations
@@ -18,8 +18,6 @@ from appswitch.table.store import Table
 
 
 class HealthWatch:
-    """Watches the results of health checks in the service table."""
-
     def __init__(
         self, loop: EventLoop, table: Table, flows: FlowTable, offload: Offload, programs: Mapping[Owner, RelayProgram]
     ) -> None:
@@ -33,8 +31,8 @@ class HealthWatch:
 
     def update(self, program: RelayProgram) -> None:
         """Refresh the program's flag. Stop offloading its conversations while it fails, and resume afterwards."""
-        mark = self._table.marks.of(program.id).get(CHECK)
-        failing = mark is not None and mark.state in FAILING
+        check = self._table.marks.of(program.id).get(CHECK)
+        failing = check is not None and check.state in FAILING
         if failing == program.failing:
             return
         program.failing = failing

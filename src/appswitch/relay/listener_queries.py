@@ -31,7 +31,7 @@ _MAX_PENDING = 1024
 
 @dataclass(slots=True)
 class _ListenerQuery:
-    """A worker's query in flight. `pending` holds the epochs of the relays that have not answered yet."""
+    """A worker's query in flight. `pending` holds the epochs (ids) of the relays that have not answered yet."""
 
     answer: Callable[[RelayAnswer], None]
     number: bytes

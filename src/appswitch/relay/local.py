@@ -1,4 +1,9 @@
-"""Sets up UDP conversations between two programs of this host, whose packets go straight from device to device."""
+"""Sets up UDP conversations between two programs of this host, whose packets go straight from device to device.
+
+A conversation is a flow in the conntrack table, with a hop for each direction. A hop maps a key (a datagram's addresses
+and ports) to the receiving program and, if needed, a NAT-like rewrite. `flow.allowed` is the (client, server, port)
+that policy allowed, kept so that a later policy can be applied to the flow.
+"""
 
 from __future__ import annotations
 
@@ -20,8 +25,6 @@ if TYPE_CHECKING:
 
 
 class LocalConversations:
-    """Adds the hops of local conversations to the shared table `flows`, rewriting addresses and ports as needed."""
-
     def __init__(self, flows: FlowTable, loopback: Loopback, offload: Offload, stats: Stats, random: Random) -> None:
         self._flows, self._loopback, self._offload = flows, loopback, offload
         self._stats, self._random = stats, random
@@ -36,10 +39,10 @@ class LocalConversations:
         now: float,
         real_port: int | None = None,
     ) -> Hop:
-        """Start a conversation from `program` to `server`, and return the client's hop.
+        """Start a conversation, and return the client's hop. `reach` has the addresses that the server is to see.
 
-        `real_port` is given if both share a virtual IP. It is the server's real port, which may differ from the
-        packet's.
+        `real_port` is given only if the client sends to one of its own addresses, which it shares with the server. It
+        is the port that the server has bound; the packet may name an alias port instead (`loopback_rules.py`).
         """
         source_port, target_port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         port = target_port if real_port is None else real_port
@@ -47,7 +50,7 @@ class LocalConversations:
         if real_port is not None and (
             server is program or packets.table_form(packet.source) in own_addresses(server.row(0, b"").vip)
         ):
-            source = packet.source  # keep the source, as loopback would
+            source = packet.source  # the server has this address too (its virtual IP or 127.0.0.1), so keep it
         flow = self._flows.create(program.id, now)
         flow.allowed = program, server, target_port
         peer_hops = self._flows.hops(server.id)
@@ -74,7 +77,7 @@ class LocalConversations:
                 flow, server.id, _reply_key(change._replace(destination=address)), program, reverse, is_reply=True
             )
         if real_port is not None or other_sources:
-            flow.offload_countdown = 0
+            flow.offload_countdown = 0  # never offload this conversation to the kernel
         return hop
 
     def begin_reply(self, program: RelayProgram, packet: Packet, key: bytes, reply_hop: Hop, now: float) -> Hop:
@@ -105,7 +108,7 @@ class LocalConversations:
         *,
         is_reply: bool,
     ) -> Hop:
-        """Add the forward hop with this rewrite, and the matching reverse hop. Return the forward one."""
+        """Add a hop for each direction, and return the forward one. `is_reply` lets `other` reply from any port."""
         source_port, target_port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         if change == Rewrite(packet.source, source_port, packet.destination, target_port):
             hop = self._flows.add_hop(flow, program.id, key, other)

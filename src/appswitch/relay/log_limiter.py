@@ -26,5 +26,4 @@ class LogLimiter:
         return True
 
     def forget(self, program: int) -> None:
-        """Forget a program that has ended."""
         self._logged.pop(program, None)

@@ -3,9 +3,8 @@
 Each program has its own network namespace, so routing rules must divert such datagrams to the relay.
 `loopback_rules.py` computes the rules, and this file installs them whenever programs or their bound ports change. A
 program that is alone on its virtual IP has none. A worker announces a bind(2) in advance, so that the rules are in
-place before the call returns. A datagram that an outdated rule diverts is delivered back to its sender's namespace.
-
-A container's loopback is private to its sandbox (the engine's namespace): see `Program.shares`.
+place before the call returns. A datagram that an outdated rule diverts is delivered back to its sender's namespace. A
+container's loopback is private to its sandbox (the engine's namespace): see `RelayProgram.shares`.
 """
 
 from __future__ import annotations
@@ -82,7 +81,6 @@ class Loopback:
         self._add(program, Rules(program.route, used=program.identity.vip in self._previously_shared))
 
     def _add(self, program: RelayProgram, rules: Rules) -> None:
-        """Add a program to its virtual IP's group, and update the group's rules."""
         assert program.identity is not None
         vip = program.identity.vip
         self._rules[program] = rules
@@ -287,7 +285,7 @@ class Loopback:
     def receivers(
         self, program: RelayProgram, address: bytes, source_port: int, port: int, others: Sequence[RelayProgram]
     ) -> tuple[list[Service], int]:
-        """Return the receivers of a datagram sent to one of the sender's own addresses, and their real port.
+        """Return the receivers of a datagram for one of the sender's own addresses, and the port that they bound.
 
         `address` is in the table's 16-byte form. The sender itself comes first, because rules can briefly divert too
         much after a bind(2). Next come the programs that have the port bound, then the client that has it as its alias
@@ -318,10 +316,7 @@ class Loopback:
     def visible_port(
         self, program: RelayProgram, port: int, server: RelayProgram, source: bytes, is_taken: Callable[[int], bool]
     ) -> int:
-        """Return the source port that `server` sees for a program that sends from `port` at the packed `source`.
-
-        It is the real port if that is free and the server's rules divert replies to it. Otherwise it is an alias port.
-        """
+        """Return the source port that `server` sees: `port` if it is free and diverted, or else an alias port."""
         assert program.identity is not None
         vip = program.identity.vip
         rules = self._rules.get(server)

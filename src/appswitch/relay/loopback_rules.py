@@ -43,20 +43,14 @@ class LocalEndpoint(NamedTuple):
 
 
 def own_addresses(vip: bytes, engine_addresses: Iterable[bytes] = ()) -> tuple[bytes, ...]:
-    """Return the addresses that refer to a virtual IP's programs, including a container's `engine_addresses`.
-
-    ::1 is left out, because the kernel never sends it through a device.
-    """
+    """Return the addresses that mean a virtual IP's programs, except ::1, which never goes through a device."""
     return LOOPBACK4, vip, *engine_addresses
 
 
 def bound_endpoints(
     vip: bytes, sockets: Iterable[Socket], engine_addresses: Collection[bytes] = (), *, dns: bool = False
 ) -> frozenset[LocalEndpoint]:
-    """Return the endpoints at which these sockets receive: at most `MAX_ENDPOINTS`, lowest ports first.
-
-    Port 53 is included only if `dns` is true.
-    """
+    """Return where the sockets receive: at most `MAX_ENDPOINTS`, lowest ports first; port 53 only with `dns`."""
     endpoints = {
         LocalEndpoint(destination, sock.port)
         for sock in sockets
@@ -74,7 +68,6 @@ def _low_ports_first(endpoint: LocalEndpoint) -> tuple[int, bytes]:
 
 
 def _receives_at(sock: Socket, destination: bytes) -> bool:
-    """Return whether the socket receives datagrams sent to this address."""
     if not is_any(sock.address):
         return sock.address == destination
     return sock.dual or is_v4(sock.address) == is_v4(destination)
@@ -83,10 +76,7 @@ def _receives_at(sock: Socket, destination: bytes) -> bool:
 def plan(
     vip: bytes, endpoints: Mapping[Owner, Collection[LocalEndpoint]], engine_addresses: Iterable[bytes] = ()
 ) -> dict[Owner, frozenset[RoutingRule]]:
-    """Return the rules for each program of a virtual IP, given each one's endpoints.
-
-    A program that is alone gets none. Beyond `MAX_RULES`, the lowest ports win.
-    """
+    """Return each program's rules, given its endpoints: none if it is alone, and the lowest ports at the limit."""
     all_endpoints = frozenset().union(*endpoints.values())
     if len(endpoints) < 2 or not all_endpoints:
         return dict.fromkeys(endpoints, frozenset())
@@ -102,8 +92,10 @@ def plan(
         for endpoint in needed
     ]
     return {
-        owner: frozenset([*alias_rules, *islice((rule for endpoint, rule in rules if endpoint not in own), limit)])
-        for owner, own in endpoints.items()
+        owner: frozenset(
+            [*alias_rules, *islice((rule for endpoint, rule in rules if endpoint not in own_endpoints), limit)]
+        )
+        for owner, own_endpoints in endpoints.items()
     }
 
 
@@ -166,11 +158,10 @@ class PortAliases(Generic[Owner]):
         return alias
 
     def client(self, alias: int) -> tuple[Owner, int] | None:
-        """Return the program and the real port behind an alias, or None."""
+        """Return the program and the port that an alias stands for, or None."""
         return self._by_port.get(alias)
 
     def remove_owner(self, owner: Owner) -> None:
-        """Release the aliases of a program that has ended."""
         for port in [port for port, (other, _) in self._by_port.items() if other == owner]:
             self._forget(port)
 

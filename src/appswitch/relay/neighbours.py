@@ -24,17 +24,14 @@ class Neighbours:
         self._limiter = LogLimiter(interval=DENIAL_TTL)
 
     def route(self, program: RelayProgram, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
-        """Return the address to send to, or the denial, or None if the engine's network does not reach the address.
-
-        A denial of traffic to another container is recorded, at most once a second.
-        """
+        """Return the address to send to, a denial, or None if the engine's network does not reach the address."""
         identity = program.identity
         if identity is None:
             return None
         result = self._decide(program, address, port, protocol)
         if not isinstance(result, Deny) or result.outside:
             return result
-        if self._limiter.should_log(None, (program.id, address, port), time.monotonic()):
+        if self._limiter.should_log(None, (program.id, address, port), time.monotonic()):  # at most once a second
             self._outcomes.denied(identity, result.service, (address, port), result.rule)
         return result
 

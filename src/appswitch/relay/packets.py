@@ -77,8 +77,6 @@ class Packet:
 
 @dataclass(frozen=True, slots=True)
 class UdpDatagram:
-    """A UDP datagram's source port, destination port and payload."""
-
     source_port: int
     port: int
     payload: bytes
@@ -95,15 +93,11 @@ def packed(address: bytes) -> bytes:
 
 
 def text(address: bytes) -> str:
-    """Format a packed address as text."""
     return socket.inet_ntop(socket.AF_INET if len(address) == 4 else socket.AF_INET6, address)
 
 
 def parse(raw: bytes, offload: Unfinished = FINISHED) -> Packet | None:
-    """Parse an IP packet. Return None if it is truncated or malformed.
-
-    `offload` applies only to UDP. A UDP packet that it does not match counts as malformed.
-    """
+    """Return None if the packet is truncated or malformed, or is UDP and does not match `offload`."""
     if not raw:
         return None
     if raw[0] >> 4 == 4:
@@ -221,10 +215,7 @@ def udp(
     *,
     with_checksum: bool = True,
 ) -> bytes | None:
-    """Build a UDP packet. Return None if `payload` is too long.
-
-    If `with_checksum` is false, the checksum is deferred, and the packet must be written with `deferred_checksum`.
-    """
+    """Build a UDP packet, or None if it is too long. Without `with_checksum`, write it with `deferred_checksum`."""
     length = 8 + len(payload)
     if length > 65535 - (20 if len(source) == 4 else 0):
         return None
@@ -236,7 +227,6 @@ def udp(
 
 
 def icmp(source: bytes, destination: bytes, message: bytes) -> bytes:
-    """Build an IPv4 packet around an ICMP message."""
     return _ip(source, destination, ICMP, message)
 
 
@@ -317,15 +307,11 @@ def refusal(packet: Packet) -> bytes | None:
 
 
 def is_multicast_or_broadcast(address: bytes) -> bool:
-    """Return whether `address` is a multicast or broadcast address."""
     return is_multicast(table_form(address))
 
 
 def _is_unicast(address: bytes) -> bool:
-    """Return whether `address` identifies a single host, and so may send or receive an ICMP error.
-
-    127/8 qualifies, because it is the source address of a program that has no other IPv4 address.
-    """
+    """Return whether it is one host's address. 127/8 counts: a program without another IPv4 one sends from it."""
     if len(address) == 16:
         return not is_multicast_or_broadcast(address) and (any(address[:15]) or address[15] > 1)
     return not is_multicast_or_broadcast(address) and address[0] != 0
@@ -377,7 +363,6 @@ def _ip(source: bytes, destination: bytes, protocol: int, body: bytes, traffic_c
 
 
 def _pseudo_header(source: bytes, destination: bytes, protocol: int, length: int) -> bytes:
-    """Return the pseudo-header that transport checksums cover."""
     if len(source) == 16:
         return source + destination + struct.pack("!II", length, protocol)
     return source + destination + struct.pack("!HH", protocol, length)

@@ -1,7 +1,7 @@
 """The UDP socket through which this process exchanges authenticated datagrams with the relays of other hosts.
 
-The relay and the gateway each have one. A process has a random epoch, which others put into each datagram for it, so
-that datagrams from before its restart cannot be replayed. `header.datagram` defines the format.
+The relay and the gateway each have one. A process has a random epoch (or incarnation), which others put into each
+datagram for it, so that datagrams from before its restart cannot be replayed. `header.datagram` defines the format.
 """
 
 from __future__ import annotations
@@ -120,9 +120,9 @@ class PeerRelays:
                 self._open()
 
     def _new_epoch(self) -> None:
-        """Start a new epoch with empty anti-replay windows. The epoch begins with a mark of the tunnel address."""
-        mark = tunnel.host_bytes(self._node.address)
-        self._sender, self._windows = DatagramCounters(lambda size: mark + os.urandom(size - len(mark))), Windows()
+        """Start a new epoch with empty replay windows. In a WireGuard cluster it begins with bytes of our address."""
+        prefix = tunnel.host_bytes(self._node.address)
+        self._sender, self._windows = DatagramCounters(lambda size: prefix + os.urandom(size - len(prefix))), Windows()
 
     def _open(self) -> None:
         local_address = self._node.local
@@ -147,7 +147,6 @@ class PeerRelays:
         self._loop.watch(sock.fileno(), select.EPOLLIN, self._on_readable)
 
     def close(self) -> None:
-        """Close the socket. Datagrams in flight are lost."""
         if self._socket is not None:
             self._loop.forget(self._socket.fileno())
             self._socket.close()

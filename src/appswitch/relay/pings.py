@@ -27,10 +27,7 @@ _READS_PER_EVENT = 64
 
 @dataclass(slots=True)
 class _Pinger:
-    """One program's raw socket in its engine's network.
-
-    `targets` maps a request's real destination and identifier to its destination and source as the program sent it.
-    """
+    """A program's raw socket. `targets` maps real destination + ICMP id to the request's (destination, source)."""
 
     sock: socket.socket
     idle_timer: Timer
@@ -38,9 +35,7 @@ class _Pinger:
 
 
 class Pings:
-    """Forwards the pings of all containers. `route` is `Neighbours.route`. Rules with ports or a protocol do not
-    apply.
-    """
+    """Forwards all containers' pings. `route` applies policy, except for rules with ports or a protocol."""
 
     def __init__(
         self,

@@ -26,10 +26,7 @@ def digest(key: bytes) -> bytes:
 
 
 class Pins:
-    """The file of pins. A pin is idle while no conversation of this process holds it.
-
-    Beyond `capacity`, the oldest idle pins are evicted.
-    """
+    """The file of pins. A pin is idle while no conversation holds it; beyond `capacity`, the oldest idle one goes."""
 
     def __init__(self, path: str, capacity: int) -> None:
         self._capacity, self._fd = capacity, -1

@@ -1,4 +1,8 @@
-"""The relay's record of one program: its network device, addresses, identity and helper sockets."""
+"""The relay's record of one program: its network device, addresses, identity and helper sockets.
+
+Each program has its own network namespace. A container also has a second one, its sandbox, made by its engine (Docker,
+Podman), with "engine addresses". Addresses are packed (4 or 16 bytes) or in the service table's 16-byte form.
+"""
 
 from __future__ import annotations
 
@@ -33,24 +37,23 @@ class RelayProgram:
     """
 
     def __init__(self, message: messages.AttachDevice) -> None:
-        """Take ownership of the message's descriptors. Closes them and raises ValueError or OSError if it is
-        invalid.
-        """
+        """Take over the message's descriptors. If it is invalid, close them and raise ValueError or OSError."""
         self.id, self.name = message.number, message.name or str(message.number)
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
+        #: Whether it is a container that uses its engine's resolv.conf, and sees its engine address as its own.
         self.engine_first = self.container is not None and self.container.engine_first
-        self.sandbox = 0 if self.container is None else self.container.sandbox
+        self.sandbox = 0 if self.container is None else self.container.sandbox  # the namespace's cookie
         self.expected, self.links = dict(message.expected), dict(message.links)
         self.egress, self.by_gateway = message.egress, message.egress == "gateway"
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
-        #: For each datagram whose first fragment has passed: its hop, and its reassembly if it goes to another host.
+        #: For each fragmented datagram in progress: its conntrack entry, and its reassembly for another host.
         self.fragments: dict[bytes, tuple[Any, Reassembler]] = {}
-        #: Whether its health check is failing (`health.py`).
+        #: Whether its health check is failing.
         self.failing = False
         #: The last iteration of the event loop in which it sent packets.
         self.last_iteration = -1
-        #: Until when its conversations wait for its queue to empty before they are offloaded; 0 if none is waiting.
+        #: When its waiting conversations are offloaded to the kernel even if its device still has packets queued, or 0.
         self.settle_deadline = 0.0
         fds = [fd for fd in (*message.dns, message.diag, message.route, message.engine) if fd is not None]
         sockets: dict[int | None, socket.socket] = {}
@@ -84,15 +87,12 @@ class RelayProgram:
         return Caller(self.identity, self.egress, self.container)
 
     def set_attachments(self, attachments: Sequence[Attachment]) -> None:
-        """Update a container's engine networks. Old addresses stay valid, because sockets may still be bound to
-        them.
-        """
+        """Update a container's engine networks. Old addresses stay valid: sockets may still be bound to them."""
         self.attachments = tuple(attachments)
         self.engine_addresses = tuple(_packed(each.address) for each in attachments)
         self.addresses.update(self.engine_addresses)
 
     def close_netlink(self) -> None:
-        """Close `diag`, `route` and `engine`."""
         if self.engine is not None:
             self.engine.close()
         if self.diag is not None:
@@ -117,7 +117,10 @@ class RelayProgram:
         return address[0] == 0xFE and address[1] & 0xC0 == 0x80
 
     def local(self, address: bytes) -> bytes:
-        """Convert one of the program's addresses from the table's form to the packed one that its namespace has."""
+        """Return one of its addresses, given in the table's form, packed and as its own namespace knows it.
+
+        A program with an IPv4 virtual IP receives IPv6 at `LINK_LOCAL`.
+        """
         assert self.identity is not None
         if is_v4(address):
             return address[12:]
@@ -131,14 +134,15 @@ class RelayProgram:
         """
         assert self.identity is not None
         if self.engine_first:
-            usual = [own for own in self.engine_addresses if len(own) == len(address)]
-            return tuple(dict.fromkeys([*usual, address]))
+            same_family = [
+                engine_address for engine_address in self.engine_addresses if len(engine_address) == len(address)
+            ]
+            return tuple(dict.fromkeys([*same_family, address]))
         if len(address) == 4 and not is_v4(self.identity.vip):
             return LOOPBACK4[12:], address
         return (self._virtual_address_for(address), address) if address in self.engine_addresses else (address,)
 
     def _virtual_address_for(self, address: bytes) -> bytes:
-        """Return the program's packed virtual address of the same family as `address`."""
         assert self.identity is not None
         return self.local(self.identity.source_for(table_form(address)))
 
@@ -150,27 +154,25 @@ class RelayProgram:
         )
 
     def shares(self, other: RelayProgram, destination: bytes) -> bool:
-        """Return whether one of its own addresses, in the table's form, also reaches `other` on the same virtual IP.
+        """Return whether what it sends to `destination` may reach `other`, a program with the same virtual IP.
 
-        This matches what `Sandboxes.visible` decides for TCP.
+        `destination` is one of its own addresses, in the table's form. `Sandboxes.visible` decides the same for TCP.
         """
         assert self.identity is not None
         assert other.identity is not None
         ours, theirs = self.container, other.container
         if self.sandbox == other.sandbox:
             return True
-        if destination != self.identity.vip:
+        if destination != self.identity.vip:  # engine addresses and a `private` loopback stay within one sandbox
             private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
             return not private and packed(destination) not in self.engine_addresses
         if ours is None or not ours.private:
             return True
+        # An `exclusive` container's virtual IP means only its own sandbox. Otherwise the engine's networks decide.
         return not ours.exclusive and isolation_reason(self.identity.tags, other.identity.tags) is None
 
     def has_socket_for(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
-        """Return whether it has a socket for such a datagram. Addresses are packed.
-
-        Without `diag` the answer is True; the program's kernel then sends an ICMP error if there is no socket.
-        """
+        """Return whether a socket would receive this. Without `diag`, assume so; its kernel sends any ICMP error."""
         return self.diag is None or self.diag.has_receiver(source, source_port, destination, port)
 
     def row(

@@ -15,10 +15,7 @@ _REASONS6 = {4: Reason.PORT, 1: Reason.POLICY}
 
 
 def rewrite(packet: Packet, change: Rewrite) -> bytes:
-    """Return the packet with the addresses of `change`, and with its ports unless the packet is a later fragment.
-
-    The UDP checksum is updated incrementally (RFC 1624), without reading the payload.
-    """
+    """Apply `change`; a later fragment has no ports. The UDP checksum is updated incrementally (RFC 1624)."""
     raw = bytearray(packet.raw)
     v4 = len(packet.source) == 4
     start, end = (12, 20) if v4 else (8, 40)

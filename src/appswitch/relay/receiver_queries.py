@@ -37,10 +37,9 @@ _MAX_HOSTS, _MAX_PENDING, _MAX_QUEUED, _MAX_QUEUED_BYTES = 16, 16, 64, 1 << 18
 
 @dataclass(slots=True)
 class ReceiverQuery:
-    """A pending query, and the program's packets with this `key` that wait for its answer.
+    """A pending query, and the program's packets with this `key` (addresses and ports) that wait for its answer.
 
-    `source` and `destination` are the addresses that the server is to see. `pending` holds the hosts that have not
-    answered yet, by the epochs of their relays.
+    The server is to see `source` and `destination`. `pending` has the hosts yet to answer, by their relays' epochs.
     """
 
     program: RelayProgram
@@ -56,19 +55,17 @@ class ReceiverQuery:
 
 
 def relays_for(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, PeerEndpoint]], bool]:
-    """Return the other hosts that have programs with this virtual IP, by relay epoch, and whether none is missing."""
+    """Return the other hosts with this virtual IP by epoch (a relay's random id), and whether that is all of them."""
     others = dict.fromkeys(claim.host for claim in table.claims(vip) if claim.host)
     relays = ((host, table.relay(host)) for host in others)
-    known = {endpoint.life: (host, endpoint) for host, endpoint in islice(relays, _MAX_HOSTS) if endpoint is not None}
-    return known, len(known) == len(others)
+    by_epoch = {
+        endpoint.life: (host, endpoint) for host, endpoint in islice(relays, _MAX_HOSTS) if endpoint is not None
+    }
+    return by_epoch, len(by_epoch) == len(others)
 
 
 class ReceiverQueries:
-    """Sends the queries and collects their answers.
-
-    `on_found` receives a query with its receiver's host, relay endpoint and instance. `on_refused` receives a query
-    that has no receiver, and the reason.
-    """
+    """Sends the queries. `on_found` gets a query with the receiver's host, relay and instance; else `on_refused`."""
 
     def __init__(
         self,
@@ -112,10 +109,7 @@ class ReceiverQueries:
         now: float,
         only_epoch: bytes = b"",
     ) -> bool:
-        """Ask the hosts that have programs with `vip`. Return False if there are none, or too many queries are pending.
-
-        If `only_epoch` is given, only the relay with that epoch is asked.
-        """
+        """Ask the hosts with `vip`, or just `only_epoch`. Return False if there are none, or too many queries."""
         identity = program.identity
         assert identity is not None
         if self._relays.endpoint is None or len(self._by_program.get(program.id, ())) >= _MAX_PENDING:
@@ -138,7 +132,6 @@ class ReceiverQueries:
         return True
 
     def on_answer(self, reply: Datagram, now: float) -> None:
-        """Handle a host's answer."""
         if len(reply.payload) != QUERY_NUMBER.size + 1:
             return
         query = self._queries.get(*QUERY_NUMBER.unpack_from(reply.payload))

@@ -15,8 +15,6 @@ from appswitch.table.store import Table
 
 
 class ConversationRecorder:
-    """Turns the relay's routing results into flow records."""
-
     def __init__(self, table: Table, outcomes: Outcomes) -> None:
         self._table, self._outcomes, self._started_at = table, outcomes, 0
 
@@ -25,11 +23,9 @@ class ConversationRecorder:
         self._started_at = clock.now()
 
     def reached(self, program: RelayProgram, reach: Reach, row: Service) -> None:
-        """Record a conversation that reached the instance `row`."""
         self._outcomes.add(reached(program.id, reach, row, "remote" if row.remote else "relay"), self._started_at)
 
     def went_outside(self, program: RelayProgram, packet: Packet, decision: Leave) -> None:
-        """Record a conversation that goes to the outside."""
         self._outcomes.add(self._flow(program, packet).decided(decision), self._started_at)
 
     def found_remotely(self, program: RelayProgram, packet: Packet, host: str, instance: int) -> None:
@@ -37,7 +33,6 @@ class ConversationRecorder:
         self._outcomes.add(self._flow(program, packet)._replace(transport="remote", host=host, instance=instance))
 
     def rejected(self, program: RelayProgram, packet: Packet, decision: Deny | Refuse) -> None:
-        """Record a conversation that this host denied or refused."""
         assert program.identity is not None
         destination = table_form(packet.destination), packet.port
         flow = self._flow(program, packet)

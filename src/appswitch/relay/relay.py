@@ -124,7 +124,6 @@ class Relay:
         self._loop.watch(control.fileno(), select.EPOLLIN, self._on_control)
 
     def serve(self) -> None:
-        """Run the event loop until the control socket is closed."""
         while not self._stopped:
             self._loop.turn()
             self._iteration += 1
@@ -242,6 +241,7 @@ class Relay:
                 budget -= NEW_CONVERSATION_COST * self._on_packet(program, packet) + max(0, len(packet.payloads) - 1)
         if fast_path is not None:
             fast_path.flush()
+        # Conversations move into the kernel once the queue is empty, so that later datagrams overtake none.
         if program.settle_deadline and (drained or program.settle_deadline < now) and self._datagrams is not None:
             self._datagrams.settle(program)
 
@@ -360,12 +360,11 @@ class Relay:
 
 
 def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
-    """Return whether a container queries its own DNS server, as its execs may with the engine's resolv.conf."""
+    """Return whether a container that uses its engine's resolv.conf queries a DNS server at its own address."""
     return program.engine_first and program.may_send_from(packet.destination)
 
 
 def _parse_frame(kind: str, frame: bytes) -> packets.Packet | None:
-    """Parse a frame that was read from a device of this kind."""
     raw = frame[device.PREFIX_SIZE[kind] :]
     if not device.has_header(kind):
         return packets.parse(raw)

@@ -1,6 +1,8 @@
 """Forwards UDP conversations between programs on different hosts, from relay to relay. Both relays apply policy.
 
-This file handles both roles: the client's host, and the server's. A relay's epoch identifies its current process.
+This file serves both the client's host and the server's. An epoch is the random id of one run of a relay. A flow is a
+conversation in the conntrack table. Each of its hops sends the datagrams with one key (addresses and ports) to `to`,
+rewritten by `change`. A row is an entry of the service table: one instance of a service.
 """
 
 from __future__ import annotations
@@ -51,11 +53,7 @@ _KINDS = {Reason.PORT: datagram.NOBODY, Reason.HOST: datagram.NOBODY, Reason.POL
 
 
 class RemoteConversations:
-    """The conversations with other hosts, which are in the shared table `flows`.
-
-    `programs_at` returns the programs with an address. `deliver` writes a packet to a program, and `refuse` an ICMP
-    error about one of its packets.
-    """
+    """`programs_at` returns the programs with an address. `deliver` sends one a packet, `refuse` an ICMP error."""
 
     def __init__(
         self,
@@ -131,7 +129,6 @@ class RemoteConversations:
         return True
 
     def send(self, peer: RemotePeer, payload: bytes, traffic_class: int) -> None:
-        """Send a program's datagram to the remote peer."""
         self._relays.send(peer, payload, traffic_class)
 
     def report_error(self, peer: RemotePeer, reason: Reason) -> None:
@@ -192,10 +189,7 @@ class RemoteConversations:
             self._deliver(hop.to, packet, packets.deferred_checksum(packet))
 
     def _accept_client(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
-        """Start a conversation for a remote client. If there is no receiver, tell its host and return None.
-
-        A denied conversation gets a hop without a rewrite, on which the caller reports the denial.
-        """
+        """Start a remote client's conversation. Return None without a receiver; if denied, a hop without `change`."""
         client = _reply_peer(received, address, datagram.ANSWER)
         program, reason = self._find_server(received)
         owner = REMOTE_OWNER + received.sender.hex()
@@ -211,8 +205,8 @@ class RemoteConversations:
 
         def reply_keys(candidate: int) -> list[bytes]:
             return [
-                own + source + struct.pack("!HH", received.port, candidate)
-                for own in program.reply_sources(local_address)
+                reply_source + source + struct.pack("!HH", received.port, candidate)
+                for reply_source in program.reply_sources(local_address)
             ]
 
         def is_taken(reply_key: bytes) -> bool:
@@ -294,10 +288,7 @@ class RemoteConversations:
         return None, reason
 
     def _check_receiver(self, program: RelayProgram, received: Datagram) -> tuple[Reason, str] | None:
-        """Return None if the program may receive the datagram, or else the reason and the denying rule.
-
-        `Reason.HOST` means that the datagram is not addressed to this program.
-        """
+        """Return None if the program may receive it, or else the reason (HOST: misaddressed) and the denying rule."""
         if program.identity is None:
             return Reason.HOST, ""
         row = program.row(received.port, received.destination)
@@ -316,7 +307,6 @@ class RemoteConversations:
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
     def _record_denial(self, program: RelayProgram, received: Datagram, rule: str) -> None:
-        """Record that policy denied a remote client."""
         assert program.identity is not None
         client = self._outcomes.named(_sender(received), received.source)
         self._outcomes.denied(client, program.identity.label, (received.destination, received.port), rule)
@@ -337,7 +327,7 @@ class RemoteConversations:
         receivers = [
             program.row(received.port, received.destination) for program, refused in results if refused is None
         ]
-        # The lookup removes programs whose claim to the address is barred (`table.claims`).
+        # The lookup removes programs that lost a conflict over the address (`table.claims`).
         rows = self._table.lookup(vip_behind(received.destination), received.port, UDP, more=receivers)[0]
         receivers = balance.usable([row for row in rows if not row.remote and not row.cookie])
         denied = [(each, refused[1]) for each, refused in results if refused and refused[0] is Reason.POLICY]
@@ -363,7 +353,6 @@ class RemoteConversations:
 
 
 def _reply_peer(received: Datagram, address: tuple[str, int], kind: int) -> RemotePeer:
-    """Return the peer through which to reply to this datagram's sender."""
     return RemotePeer(
         address,
         received.sender,
@@ -388,8 +377,8 @@ def _is_from_outside(received: Datagram) -> bool:
 
 def _key_of(received: Datagram) -> bytes:
     """Return the datagram's hop key. It keeps an outside client apart from a program with the same address."""
-    mark = b"outside" if _is_from_outside(received) else b""
-    return received.sender + mark + _key(received.source, received.source_port, received.destination, received.port)
+    origin = b"outside" if _is_from_outside(received) else b""
+    return received.sender + origin + _key(received.source, received.source_port, received.destination, received.port)
 
 
 def _key(source: bytes, source_port: int, destination: bytes, port: int) -> bytes:

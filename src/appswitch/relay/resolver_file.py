@@ -16,10 +16,7 @@ log = logging.getLogger("appswitch.relay")
 
 
 class ResolverFile:
-    """The programs' resolv.conf in `run_dir`.
-
-    It names the switch's resolver in `virtual_range` and its `domain`, and takes other settings from the file `host`.
-    """
+    """The programs' resolv.conf: the switch's resolver and `domain`, with other settings from the file `host`."""
 
     def __init__(self, run_dir: str, domain: str, virtual_range: str, host: str = resolv_conf.HOST_PATH) -> None:
         self._path, self._domain = os.path.join(run_dir, FILE_NAME), domain

@@ -1,4 +1,7 @@
-"""Chooses the upstream for a DNS name that is not in the table: the host's resolvers, a gateway, or a container's."""
+"""Chooses the upstream for a DNS name that is not in the table: the host's resolvers, a gateway, or a container's.
+
+A container's queries are sent from the network of its engine (Docker, Podman), so that its firewall applies to DNS too.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,6 @@ DNS_PORT = 53
 
 
 class Resolvers:
-    """Forwards each program's queries to the right upstream.
-
-    A container's queries are sent from its engine's network, so that the engine's firewall rules apply to DNS too.
-    """
-
     def __init__(
         self,
         loop: EventLoop,
@@ -88,7 +86,7 @@ class Resolvers:
             self._submit(self._gateway_forwarder, query, program_id, over_tcp, deliver)
 
     def _chosen_server(self, program: RelayProgram | None, server: bytes | None, over_tcp: bool) -> bytes | Deny | None:
-        """Return the server that a container with its engine's resolv.conf chose, or a denial; None for the default."""
+        """Return the server that the container asked, or a denial; None unless it uses its engine's resolv.conf."""
         if program is None or program.container is None or not program.engine_first or server is None:
             return None
         if unpack(server) in program.container.resolvers:
@@ -101,7 +99,6 @@ class Resolvers:
         return program.by_gateway and self._gateways is not None and self._gateways.available
 
     def _default_forwarder(self, program: RelayProgram | None) -> Forwarder:
-        """Return the program's default forwarder."""
         if program is not None and self._uses_gateways(program):
             return self._gateway_forwarder
         if program is None or program.container is None or not program.container.resolvers:
@@ -127,7 +124,6 @@ class Resolvers:
         return cached[1]
 
     def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
-        """Send a query from the container's engine network."""
         with program.outer_network():
             return open_socket(self._loop, send, on_answer)
 

@@ -75,9 +75,7 @@ class SandboxConversations:
             self._update(sandbox_id)
 
     def _update(self, sandbox_id: int) -> None:
-        """Drop the sandbox's conversations at engine addresses if its networks have changed, so they are routed
-        again.
-        """
+        """If the sandbox's networks have changed, drop its conversations at engine addresses to reroute them."""
         record = self._table.sandboxes.get(sandbox_id)
         for program in self._members[sandbox_id]:
             if record is not None and record.attachments != program.attachments:
@@ -92,7 +90,7 @@ class SandboxConversations:
         source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         source = None if target.host else sandbox.direct_source(identity, own_sandbox, target, address)
         members = [] if source is None else self._members.get(target.id, [])[:MAX_CANDIDATES]
-        real_port = None
+        real_port = None  # the port that the receiver has bound, if it is in the sender's own sandbox
         receivers: dict[int, tuple[RelayProgram, bytes]] = {}
         if program in members and self._loopback.is_own(program, identity.vip):
             rows, real_port = self._loopback.receivers(program, address, source_port, port, members)
@@ -121,5 +119,5 @@ class SandboxConversations:
             hop.flow.allowed = program, target, port
             if source is not None:
                 hop.flow.expires_at = now + _REROUTE_AFTER
-        hop.flow.routed = True
+        hop.flow.routed = True  # marks a conversation at an engine address
         return hop

@@ -1,6 +1,6 @@
 """Generates the three eBPF (tcx) programs that forward datagrams between two programs' namespaces. Pure.
 
-`hub.py` attaches them, and shows the path of a packet. `as0` is a program's network device.
+`as0` is a program's network device. The hub is a private namespace with a veth pair to each program's (`hub.py`).
 """
 
 from __future__ import annotations
@@ -72,10 +72,7 @@ def sender_program(map_fd: int, hub_ifindex: int, veth_ifindex: int, *, ethernet
 
 
 def hub_program(map_fd: int) -> bytes:
-    """Return the program for the veths in the hub. It redirects a datagram into the receiver's namespace.
-
-    It repeats the lookup and drops on a miss, because anything in the sender's namespace could have sent the packet.
-    """
+    """Return the hub's program, which redirects to the receiver. It repeats the lookup: senders are not trusted."""
     asm = Assembler()
     asm.mov(R6, R1)
     _emit_lookup(asm, map_fd, None, _ETHERNET_SIZE, "drop")
@@ -150,7 +147,6 @@ def _emit_load(asm: Assembler, packet_offset: int, stack_offset: int, size: int,
 
 
 def _emit_return(asm: Assembler, label: str, result: int) -> None:
-    """Emit a label at which the program returns `result`."""
     asm.label(label)
     asm.mov(R0, result)
     asm.exit()

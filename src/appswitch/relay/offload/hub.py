@@ -59,7 +59,6 @@ class Hub:
         loop.watch(self._wake_fd, select.EPOLLIN, self._on_results)
 
     def add_veth(self, program: RelayProgram) -> None:
-        """Start creating a veth pair between the hub and the program's namespace."""
         try:
             assert program.diag is not None
             netns_fd = fcntl.ioctl(program.diag.socket.fileno(), SIOCGSKNS)
@@ -114,7 +113,6 @@ class Hub:
             os.eventfd_write(self._wake_fd, 1)
 
     def _create_pair(self, program: int, ethernet: bool, netns_fd: int) -> Veth:
-        """Create the veth pair and set up both sides. Raises OSError on failure."""
         name = f"e{program}"
         pair = netlink.veth_message(name, bytecode.MAC_ADDRESS, _VETH, bytecode.MAC_ADDRESS, netns_fd, MTU)
         with netlink.RouteSocket() as route:
@@ -136,7 +134,6 @@ class Hub:
 
     @contextmanager
     def _in_namespace(self, netns_fd: int) -> Iterator[None]:
-        """Run the block in another network namespace, then return to the hub."""
         libc.call("setns", netns_fd, _CLONE_NEWNET)
         try:
             yield

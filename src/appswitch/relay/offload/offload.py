@@ -1,8 +1,8 @@
 """Moves established UDP conversations between two programs of this host into the kernel, bypassing the relay.
 
 The relay routes a conversation as usual, and then enters it into a BPF map that the programs of `bytecode.py` look up.
-Everything else still reaches the relay: other conversations, fragments, packets with IP options, and ICMP errors.
-Offloading needs root; without it, the relay forwards everything.
+They forward it over veths through the hub, a private namespace. Other conversations, fragments, packets with IP options
+and ICMP errors still reach the relay. Offloading needs root; without it, the relay forwards everything.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ log = logging.getLogger("appswitch.relay")
 class Offload:
     """Maintains the BPF map and the programs' veths.
 
-    The relay reports each conversation whose `offload_countdown` reaches zero, and each one that ends.
+    `flow.offload_countdown` is the number of packets until the relay calls `on_packet`: 1 means the next, 0 never.
     """
 
     def __init__(self, loop: EventLoop, stats: Stats) -> None:
@@ -63,7 +63,6 @@ class Offload:
         )
 
     def attach(self, program: RelayProgram) -> None:
-        """Register a new program."""
         self._programs[program.id] = program
 
     def detach(self, program: RelayProgram) -> None:
@@ -87,10 +86,7 @@ class Offload:
             flow.offload_countdown = OFFLOAD_AFTER
 
     def on_packet(self, flow: UdpFlow, length: int) -> None:
-        """Handle the packet at which `offload_countdown` reached zero: start offloading its conversation, if possible.
-
-        `length` is the packet's size in bytes, or 0 for a batch, whose datagrams are all small enough.
-        """
+        """Start offloading the conversation if possible. `length` is in bytes, or 0 for a batch of small datagrams."""
         if length > MAX_PACKET_SIZE:
             # Smaller, offloaded packets would overtake this one, so the whole conversation stays with the relay.
             self.forget(flow)

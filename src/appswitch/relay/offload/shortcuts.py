@@ -1,7 +1,7 @@
 """Tracks which UDP conversations are offloaded to the kernel, and computes their BPF map entries. Pure.
 
-An entry covers one direction. It can be written once both programs have a veth to the hub (`hub.py`), and the relay has
-forwarded all of the sender's earlier datagrams, which offloaded ones would otherwise overtake.
+An entry covers one direction. It can be written once both programs have a veth to the hub (a private namespace), and
+the relay has forwarded all of the sender's earlier datagrams, which offloaded ones would otherwise overtake.
 """
 
 from __future__ import annotations
@@ -71,10 +71,7 @@ class Shortcuts:
         )
 
     def take_ready(self, owner: Owner) -> list[tuple[UdpFlow, MapEntry]]:
-        """Return the sender's entries that can be written now, and mark them as written.
-
-        Call this only when none of the sender's datagrams is queued at the relay.
-        """
+        """Return the sender's writable entries, and mark them written. Its queue at the relay must be empty."""
         waiting, entries = self._waiting.get(owner, {}), []
         if owner not in self._hub_ifindexes:
             return []
@@ -92,7 +89,6 @@ class Shortcuts:
         return entries
 
     def entries(self, flow: UdpFlow) -> list[MapEntry]:
-        """Return the entries that have been written for the conversation."""
         return self._written.get(flow, [])
 
     def remove_flow(self, flow: UdpFlow) -> list[MapEntry]:
