@@ -43,7 +43,6 @@ class Message:
 
 
 def encode(message: Message) -> tuple[bytes, list[int]]:
-    """Return a message's JSON and its descriptors."""
     fds: list[int] = list(getattr(message, "fds", ()))
 
     def encode_value(kind: Any, value: Any) -> Any:
@@ -98,7 +97,6 @@ def decode(data: bytes, fds: list[int]) -> Message:
 
 
 def send(sock: socket.socket, message: Message) -> None:
-    """Send a message. Raises OSError if that fails."""
     send_with_fds(sock, *encode(message))
 
 

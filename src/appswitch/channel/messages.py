@@ -1,8 +1,9 @@
 """Every message between a switch's supervisor and its keeper (which holds descriptors across restarts) or children.
 
-A field named `number` is a program's number unless noted. Stable messages cross versions during an upgrade: the old
-supervisor talks to the new keeper, and the new supervisor reads what the old workers sent last. Keep their `op` and
-field names, and give new fields a default.
+Workers answer programs' trapped system calls, the relay carries UDP and DNS, the gateway carries outside traffic, and
+the router talks to other hosts. A field named `number` is a program's number unless noted. Stable messages cross
+versions during an upgrade: the old supervisor talks to the new keeper, and the new supervisor reads what the old
+workers sent last. Keep their `op` and field names, and give new fields a default.
 """
 
 from collections.abc import Mapping, Sequence
@@ -115,7 +116,7 @@ class NodeApplied(Message, op="node"):
 
 
 class Splice(Message, op="splice"):
-    """Forward data between a placeholder's peer and the real socket (trap/transports/background.py)."""
+    """Forward data between `near`, the peer of a program's stand-in socket, and `far`, the real connection."""
 
     near: Fd
     far: Fd
@@ -131,16 +132,16 @@ class AttachProgram(Message, op="attach_program"):
     identity: Identity
     options: dict[str, Any]
     again: bool
-    listener: Fd
-    diag: Fd
-    acceptors: list[Fd]
+    listener: Fd  # delivers its trapped calls
+    diag: Fd  # a sock_diag socket in its network namespace
+    acceptors: list[Fd]  # the switch's TCP listeners in that namespace
     places: list[PublishedSocket]
     ports: list[Fd]  # one listening socket for each of `places`
     trace: Fd | None
-    runner: Fd | None
+    runner: Fd | None  # a socket to the process that runs its health command
     container: Container | None
-    engine: Fd | None
-    hooks: Sequence[Fd] = ()  # only with the kernel generator, as is `fallback`
+    engine: Fd | None  # a sock_diag socket in the namespace that the container engine made
+    hooks: Sequence[Fd] = ()  # BPF objects; only with `--generator kernel`, as is `fallback`
     fallback: Fd | None = None
 
 
@@ -153,10 +154,7 @@ class OpenPorts(Message, op="open_ports"):
 
 
 class AttachDevice(Message, op="attach_device"):
-    """Gives the relay a program's network device. Without `identity`, the device carries only DNS.
-
-    The relay answers `Attached` if `answer` is set.
-    """
+    """Gives the relay a program's device, which carries only DNS without `identity`. `answer` asks for `Attached`."""
 
     number: int
     kind: str
@@ -164,7 +162,7 @@ class AttachDevice(Message, op="attach_device"):
     device: Fd
     dns: Sequence[Fd] = ()  # UDP sockets on the program's loopback, port 53
     diag: Fd | None = None
-    route: Fd | None = None
+    route: Fd | None = None  # an rtnetlink socket in the program's namespace
     name: str = ""
     expected: Sequence[tuple[str, str]] = ()  # the names that it waits for, and their future addresses
     links: Sequence[tuple[str, str]] = ()  # its aliases, and the names that they stand for
@@ -214,7 +212,7 @@ class StartGateway(Message, op="start_gateway"):
 
 
 class StartCompiler(Message, op="start_compiler"):
-    """The first message to the compiler, which writes the kernel generator's BPF maps."""
+    """The first message to the compiler, the process that writes routing decisions into the BPF maps."""
 
     hooks: list[Fd]
     node: LocalNode

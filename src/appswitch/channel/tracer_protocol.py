@@ -1,27 +1,27 @@
-"""What a worker and a tracer exchange. Tracers outlive upgrades, so all of this is stable.
+"""The binary protocol between a worker and a *tracer*, which traps a program's system calls with ptrace.
 
-Their link is a SOCK_SEQPACKET socket pair that stands where a seccomp listener would. The tracer sends a `CALL` for
-each trapped call, and a worker sends `REQUEST`s, which are carried out in order.
+They share a SOCK_SEQPACKET socket pair in place of a seccomp listener. The tracer sends a `CALL` for each trapped call,
+and executes the worker's `REQUEST`s in order. Tracers outlive upgrades, so this format must not change.
 """
 
 import struct
 
-#: The fields of `linux.seccomp.Call`, and the serial number of the last request that has got its `RESULT`.
+#: The fields of `linux.seccomp.Call`, and the serial number of the last request whose `RESULT` was sent.
 CALL = struct.Struct("=QIIiIQ6QQ")
-#: Kind, call id, serial number, value, close-on-exec.
+#: The kind (HELLO to RESEND below), call ID, serial number, value, and close-on-exec flag.
 REQUEST = struct.Struct("=IQQq?")
 #: The request's serial number, and a descriptor number or a negative errno.
 RESULT = struct.Struct("=Qq")
 
-#: A worker's first request. It carries a socket for `RESULT`s and a file of `SLOTS`. All open calls are sent again.
+#: A worker's first request, with a socket for `RESULT`s and the file of `SLOTS`. The tracer resends unanswered calls.
 HELLO = 0
-#: The call returns `value`, or the kernel executes it.
+#: ANSWER makes the call return `value`. PROCEED lets the kernel execute it.
 ANSWER, PROCEED = 1, 2
-#: These carry a descriptor, and get a `RESULT`. REPLACE puts it at the number `value`; HAND_OVER answers with it.
+#: Both install a descriptor and get a `RESULT`. REPLACE puts it at number `value`; HAND_OVER makes the call return it.
 REPLACE, HAND_OVER = 3, 4
-#: The worker has not waited for the result of the request with this serial number. If it has failed, so must the call.
+#: The worker did not wait for the result of the request with this serial number. If that failed, the call must fail.
 UNAWAITED = 5
-#: Send this call again.
+#: Asks the tracer to send this `CALL` again.
 RESEND = 6
 
 #: 64-bit words of shared memory. The word at `id % SLOTS` holds a call's id for as long as its thread waits.

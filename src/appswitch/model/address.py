@@ -54,7 +54,6 @@ def is_link_local(address: bytes) -> bool:
 
 
 def loopback_like(address: bytes) -> bytes:
-    """Return the loopback address of the same family."""
     return LOOPBACK4 if is_v4(address) else LOOPBACK6
 
 

@@ -1,4 +1,7 @@
-"""The tags that make a program a *part* of an application (docs/apps.md), and what `strict` lets a part reach. Pure."""
+"""The tags that make a program a *part* (one entry) of an application file (docs/apps.md). Pure.
+
+In a `strict` application, a part may reach only the parts that it lists as its needs.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,6 @@ def aliases(text: str) -> tuple[str, ...]:
 
 
 def pairs(texts: Iterable[str]) -> Tags:
-    """Convert `key=value` strings to tags."""
     return tuple((key, value) for key, _, value in (text.partition("=") for text in texts))
 
 

@@ -17,9 +17,7 @@ from appswitch.model.identity import Claim
 
 
 class Settlement(NamedTuple):
-    """`admitted` has the valid claims, earliest first. Programs of `barred` claims are unreachable while those
-    exist.
-    """
+    """`admitted` has the valid claims, earliest first. While those exist, `barred` programs are unreachable."""
 
     admitted: list[Claim]
     barred: list[Claim]

@@ -46,7 +46,7 @@ class DrainRequest(NamedTuple):
         return is_named and (self.programs is None or number in self.programs)
 
     def mark(self, now: float) -> Mark | None:
-        """Return the mark that sets the programs' state, or None to clear it."""
+        """Return the state to impose on the programs, with its reason and deadline, or None to clear it."""
         if self.action == DRAIN:
             return Mark(DRAINING, "the host is drained" if self.is_for_host else "")
         if self.action == UNDRAIN:
@@ -55,16 +55,13 @@ class DrainRequest(NamedTuple):
 
 
 def permitted(request: DrainRequest, selected: Mapping[int, Identity], uid: int | None) -> list[int]:
-    """Return the selected programs that `uid` may act on. None stands for root or the switch's user.
-
-    Raises Refusal if it may act on none of them, or not on the whole host.
-    """
+    """Return the programs that `uid` (None: root or the switch's user) may act on. Raises Refusal if it is denied."""
     if uid is not None and request.is_for_host:
         raise Refusal(f"only root and the switch's user may {request.action} a host: name a program of your own")
-    own = [number for number, identity in selected.items() if uid in (None, identity.uid)]
-    if selected and not own:
+    allowed = [number for number, identity in selected.items() if uid in (None, identity.uid)]
+    if selected and not allowed:
         raise Refusal(not_permitted_message(request, next(iter(selected.values()))))
-    return own
+    return allowed
 
 
 def not_permitted_message(request: DrainRequest, identity: Identity) -> str:

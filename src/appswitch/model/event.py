@@ -22,8 +22,6 @@ _MAX_COMMAND_LENGTH = 120
 
 
 class Event(NamedTuple):
-    """One event. `kind` is one of KINDS, and `action` is CAME, WENT or CHANGED."""
-
     kind: str
     action: str
     name: str

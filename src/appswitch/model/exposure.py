@@ -22,9 +22,7 @@ LISTEN_WARNING_DELAY = 30.0
 
 
 class Exposure(NamedTuple):
-    """One `--expose`: a service's `port` is published at `address`:`host_port`. "" means all IPv4 and IPv6
-    addresses.
-    """
+    """One `--expose`: a service's `port` is published at `address`:`host_port`. "" means all of both families."""
 
     address: str
     host_port: int
@@ -69,9 +67,7 @@ class PublishedSocket(NamedTuple):
         return (row.dual and is_any(row.bound)) or is_v4(row.bound) == (":" not in self.address)
 
     def select(self, rows: Iterable[Service]) -> list[Service]:
-        """Return the listeners that get this socket's clients. One on loopback is used only if its program has no
-        other.
-        """
+        """Return the listeners that get this socket's clients. One on loopback is its program's last resort."""
         matching = [row for row in rows if self.is_for(row)]
         public = {row.program for row in matching if not is_loopback(row.bound)}
         return [row for row in matching if not (is_loopback(row.bound) and row.program in public)]

@@ -20,7 +20,7 @@ PASSED = ALLOWED, AUDIT
 #: The default and the maximum number of flows or events in one reply.
 DEFAULT_LIMIT, MAX_LIMIT = 100, 10_000
 NO_LISTENER, NO_OWNER = "no instance is ready at this port", "no program has this address"
-#: Transports of the kernel generator: directly between two of its programs, or through the switch to or from one.
+#: Transports with `--generator kernel` (BPF): directly between two such programs, or through the switch to or from one.
 KERNEL, FALLBACK = "kernel", "fallback"
 ALL_DRAINING = "all instances are draining"
 
@@ -61,7 +61,6 @@ class Flow(NamedTuple):
         return flow.with_verdict(decision.verdict, "gateway" if isinstance(decision, ByGateway) else "egress")
 
     def with_verdict(self, verdict: Verdict, transport: str) -> Flow:
-        """Return the flow as allowed or audited by policy."""
         return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)
 
     def to_part(self, service: str | None) -> Flow:
@@ -96,7 +95,7 @@ def to_instance(client: str, row: Service, transport: str | None = None) -> Flow
 
 
 def reached(program: int, reach: Reach, row: Service, transport: str) -> Flow:
-    """Return the flow of a local program to `row`, the instance that was picked from `reach`."""
+    """Return the flow of a local program to `row`, the instance picked from the routing decision `reach`."""
     if row.transport == KERNEL_LISTENER and transport != KERNEL:
         transport = FALLBACK
     pairs = zip(reach.instances, reach.verdicts, strict=True)

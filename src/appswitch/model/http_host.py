@@ -28,10 +28,7 @@ class BadRequest(ValueError):
 
 
 def host_of(data: bytes) -> str | None:
-    """Return the host in lower case, without port or trailing dot, or None if more bytes are needed.
-
-    Raises BadRequest if the data is not HTTP/1 or has no valid Host header.
-    """
+    """Return the lower-case host without port or trailing dot, or None if incomplete. Raises BadRequest if invalid."""
     data = data[:MAX_HEAD]
     if line := _REQUEST_LINE.match(data):
         if header := _HOST_OR_END.search(data, line.end()):

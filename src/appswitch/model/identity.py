@@ -98,10 +98,7 @@ class Claim:
 
 
 def check_name(name: str) -> str:
-    """Return a name in lower case and without `.appswitch`. Raises Refusal unless it is a valid, unreserved name.
-
-    A name consists of DNS labels (RFC 1123), in which underscores are also allowed.
-    """
+    """Return a name in lower case, without `.appswitch`. Raises Refusal if reserved or not RFC 1123 (`_` is fine)."""
     normalized = name.lower().rstrip(".")
     normalized = normalized.removesuffix("." + DOMAIN)
     if len(normalized) > _MAX_NAME_LENGTH or not all(_LABEL.fullmatch(part) for part in normalized.split(".")):
@@ -154,9 +151,7 @@ def check_tags(texts: Iterable[str]) -> Tags:
 
 
 def changed_tags(tags: Tags, edits: Sequence[str]) -> Tags:
-    """Apply edits to tags: `key=value` replaces the key's values, and `key-` removes them. Raises Refusal if
-    invalid.
-    """
+    """Apply edits: `key=value` replaces the key's values, and `key-` removes them. Raises Refusal if invalid."""
     removals = {edit for edit in edits if "=" not in edit and edit.endswith("-")}
     try:
         added = check_tags(edit for edit in edits if edit not in removals)

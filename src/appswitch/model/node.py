@@ -10,10 +10,9 @@ from typing import Any
 class LocalNode:
     """Sent when a process starts and after each change. The field names are JSON keys.
 
-    `host` is the member name, or "" outside a cluster. `address` is where other hosts reach this one, or "" if there is
-    none now. `bind` is the local address of sockets for other hosts, which differs behind NAT, and `port_range` has
-    their first and last port. `keys` are 32-byte keys for headers (cluster.keys.HEADER): the first signs, and all
-    verify.
+    `host` is the member name, or "" outside a cluster. `address` is where other hosts reach this one, or "" if nowhere.
+    `bind` is the local address of sockets for other hosts, which differs behind NAT; `port_range` bounds their ports.
+    `keys` are 32-byte keys for connection headers (cluster.keys.HEADER): the first signs, and all verify.
     """
 
     host: str = ""
@@ -28,7 +27,7 @@ class LocalNode:
         return self.bind or self.address
 
     def document(self) -> dict[str, Any]:
-        """Return the JSON form, which the keeper process stores."""
+        """Return the JSON form, which is kept across restarts of the supervisor."""
         return {
             "host": self.host,
             "address": self.address,

@@ -12,10 +12,7 @@ T = TypeVar("T")
 
 
 class Field(Generic[T]):
-    """One option. On the class it is this declaration; on a spec it is the parsed value, or the default.
-
-    `key` names it in the request, and `option` after `--` or `appswitch.`.
-    """
+    """A descriptor for one option, named `key` in requests and `option` in flags and labels. On a spec, its value."""
 
     default: T
     choices: tuple[str, ...] = ()
@@ -95,8 +92,6 @@ class Count(Field[int]):
 
 
 class Duration(Field[float]):
-    """An option that takes a duration, parsed to seconds."""
-
     def __init__(self, help: str, *, default: float, limits: tuple[float, float]) -> None:
         super().__init__("TIME", f"{help} (default: {default:g}s)")
         self.default, self.limits = default, limits

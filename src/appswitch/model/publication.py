@@ -1,7 +1,6 @@
 """`--expose … --at`: decides which service gets each port of an ingress gateway. All hosts agree on this. Pure.
 
-Of the publications that a gateway allows, the earliest holds the port. They are ordered by logical timestamps
-(`stamp`), as in `claims.py`.
+Of the publications that a gateway allows, the one with the earliest logical timestamp (`stamp`) holds the port.
 """
 
 from __future__ import annotations
@@ -32,9 +31,7 @@ class GatewayPort(NamedTuple):
         return f"{self.outer}/{PROTOCOLS[self.proto]}"
 
     def opens_at(self, address: str) -> bool:
-        """Return whether the port opens at a gateway's address. UDP does not on loopback, where replies would stay
-        local.
-        """
+        """Return whether the port opens at this address. UDP does not on loopback, where replies would stay local."""
         return self.proto == TCP or not is_loopback(pack(address))
 
 

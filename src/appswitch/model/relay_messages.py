@@ -31,9 +31,7 @@ class WillBind(NamedTuple):
 
 
 class Bound(NamedTuple):
-    """Reports that a program's bind(2) of a UDP socket has finished. `announced` is the port of its `WillBind`, or
-    0.
-    """
+    """Reports a finished UDP bind(2). `cookie` is the SO_COOKIE, and `announced` the port of its `WillBind`, or 0."""
 
     program: int
     cookie: int

@@ -12,7 +12,7 @@ from appswitch.model.states import UP
 
 TCP, UDP = 6, 17
 PROTOCOLS = {TCP: "tcp", UDP: "udp"}
-#: The `transport` of a listener whose program uses the kernel generator.
+#: The `transport` of a listener whose program's connections are routed by BPF (`--generator kernel`).
 KERNEL_LISTENER = "kernel"
 _SERIAL_BITS = 24
 
@@ -28,10 +28,7 @@ def program_of(instance: int) -> int:
 
 
 class PeerEndpoint(NamedTuple):
-    """The address at which a relay or an egress gateway receives traffic from other hosts.
-
-    `life` is 8 bytes that identify the current incarnation of that process (`header.datagram`).
-    """
+    """Where a relay or egress gateway receives from other hosts. `life` (8 bytes) identifies this run of it."""
 
     address: tuple[str, int]
     life: bytes
@@ -85,14 +82,11 @@ class Service:
 
     @property
     def remote(self) -> bool:
-        """Whether the instance runs on another host."""
         return self.host != ""
 
     @property
     def own_only(self) -> bool:
-        """Whether only programs with the same virtual IP can reach it: it is on loopback, or its program has no
-        identity.
-        """
+        """Whether only programs with its virtual IP can reach it: it is on loopback, or has no identity."""
         return self.alone or is_loopback(self.bound)
 
     def takes(self, destination: bytes) -> bool:
@@ -103,8 +97,5 @@ class Service:
 
     @property
     def nearness(self) -> int:
-        """The priority among one program's listeners that match a connection. The highest wins, as in the kernel.
-
-        A listener on the exact address comes first, then a wildcard of the same family.
-        """
+        """The priority among a program's matching listeners, as in Linux: exact address 2, 0.0.0.0 1, and :: 0."""
         return 2 if not is_any(self.bound) else int(is_v4(self.bound))

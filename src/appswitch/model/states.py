@@ -58,11 +58,9 @@ Marks = Mapping[str, Mark]
 
 
 def queue_cause(instance: int) -> str:
-    """Return the cause for one listener's accept queue."""
     return f"queue {instance}"
 
 
 def most_severe(host_marks: Marks, program_marks: Marks, instance: int) -> Mark:
-    """Return the most severe of the marks that apply to an instance."""
     marks = [*host_marks.values(), *(program_marks.get(cause) for cause in (CHECK, DRAIN, queue_cause(instance)))]
     return max(filter(None, marks), key=lambda mark: _BY_SEVERITY.index(mark.state), default=Mark(UP))

@@ -1,4 +1,4 @@
-"""Aggregated flows over a period of time, as the API and the map report them. Pure."""
+"""Totals of connections and refusals over a period of time, as the API and the web UI's map report them. Pure."""
 
 from __future__ import annotations
 
@@ -54,10 +54,10 @@ class TrafficLoad:
 
     def with_details(self, details: dict[str, Any]) -> TrafficLoad:
         """Return a copy with the fields of `details`. Raises TypeError if they are malformed."""
-        known = {key: details[key] for key in _DETAILS if key in details}
-        if not all(isinstance(value, _DETAILS[key]) for key, value in known.items()):
+        supported = {key: details[key] for key in _DETAILS if key in details}
+        if not all(isinstance(value, _DETAILS[key]) for key, value in supported.items()):
             raise TypeError("the load's details are malformed")
-        return replace(self, **known)
+        return replace(self, **supported)
 
     @classmethod
     def from_packed(cls, packed: object) -> TrafficLoad:

@@ -14,7 +14,6 @@ _HOST_COUNT = (1 << 24) - 2
 
 
 def is_tunnel_address(address: str) -> bool:
-    """Return whether an address is in the tunnel's network."""
     return unmapped(address).startswith(_PREFIX)
 
 

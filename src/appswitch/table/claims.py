@@ -1,7 +1,12 @@
-"""The service table's names and virtual IPs: each host's claims, and the result of all claims together.
+"""Stores the *claims* of all hosts in the service table. A claim says that a user's program has a name and virtual IP.
 
-The result (the names at an address, the address of a name, the claims that lost a conflict and are *barred*) is
-computed by `model.claims.settle` whenever claims change, so that a reader needs only one lookup.
+Claims to one address can conflict. On each change, `model.claims.settle` *admits* the earliest, by logical timestamp
+(*stamp*), and *bars* those in conflict with it. The result is stored too, so that a reader needs only one lookup:
+
+    claims    virtual IP + host ID -> [host, [[name, uid, derived, open, stamp], ...]]
+    owners    virtual IP -> [barred claims, admitted names]
+    names     name -> [[stamp, host, virtual IP], ...], earliest first
+    meta      the latest stamp, this host's name, the name for which claims were last settled, and the epoch
 """
 
 from __future__ import annotations
@@ -66,17 +71,15 @@ class Claims:
 
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
         """Return the admitted claims of all hosts to a virtual IP. This host's claims have an empty `host`."""
-        own = self.own_name(txn)
-        claims = settle(self._all_claims(vip, own, txn)).admitted
-        return [replace(claim, host="") if claim.host == own else claim for claim in claims]
+        this_host = self.own_name(txn)
+        claims = settle(self._all_claims(vip, this_host, txn)).admitted
+        return [replace(claim, host="") if claim.host == this_host else claim for claim in claims]
 
     def of_host(self, host: str, txn: Any) -> dict[bytes, list[Claim]]:
-        """Return all claims of one host, by virtual IP."""
         stored = ((vip, txn.get(vip + host_id(host), db=self._claims)) for vip in self.vips_of(host, txn))
         return {vip: _decode(vip, value) for vip, value in stored if value is not None}
 
     def vips_of(self, host: str, txn: Any) -> list[bytes]:
-        """Return the virtual IPs that one host claims."""
         if not host:
             return [bytes(key) for key in txn.cursor(self._own).iternext(keys=True, values=False)]
         wanted_id = host_id(host)
@@ -89,10 +92,10 @@ class Claims:
         return [] if value is None else _decode(vip, value)
 
     def hosts(self, txn: Any) -> set[str]:
-        """Return the hosts that have any claim."""
         return {unpack(value)[0] for value in one_of_each_host(txn.cursor(self._claims), lambda key: key[_VIP_SIZE:])}
 
     def epoch(self, txn: Any) -> int:
+        """Return the number that grows with each start of this host's replication (cluster.replica), or 0."""
         value = txn.get(_EPOCH, db=self._meta)
         return 0 if value is None else int(unpack(value))
 
@@ -128,9 +131,7 @@ class Claims:
                     txn.put(_STAMP, pack(latest), db=self._meta)
 
     def set_own_name(self, name: str) -> None:
-        """Set this host's member name ("" outside a cluster), and settle its claims again, since the name breaks
-        ties.
-        """
+        """Set this host's member name ("" outside a cluster), which breaks ties, and settle its claims again."""
         with self._writer.transaction() as txn:
             if bytes(txn.get(_SETTLED, b"", db=self._meta)).decode() == name:
                 return
@@ -162,22 +163,23 @@ class Claims:
     def _settle(self, vip: bytes, txn: Any) -> None:
         """Recompute the stored result for a virtual IP from all claims to it."""
         self._generations.changed(vip, txn)
-        known = self.names(vip, txn)
-        own = self.own_name(txn)
-        admitted, barred = settle(self._all_claims(vip, own, txn))
+        old_names = self.names(vip, txn)
+        this_host = self.own_name(txn)
+        admitted, barred = settle(self._all_claims(vip, this_host, txn))
         self.on_settled(vip, admitted, txn)
         earliest_by_name: dict[str, Claim] = {}
         for claim in admitted:
             if claim.name:
                 earliest_by_name.setdefault(claim.name, claim)
-        for name in {*earliest_by_name, *(known or ())}:
+        for name in {*earliest_by_name, *(old_names or ())}:
             self._set_address(name, vip, earliest_by_name.get(name), txn)
         if admitted:
             ids = [
-                [OWN_HOST_ID if claim.host == own else host_id(claim.host), claim.name, claim.uid] for claim in barred
+                [OWN_HOST_ID if claim.host == this_host else host_id(claim.host), claim.name, claim.uid]
+                for claim in barred
             ]
             txn.put(vip, pack([ids, sorted(earliest_by_name)]), db=self._owners)
-        elif known is not None:
+        elif old_names is not None:
             txn.delete(vip, db=self._owners)
 
     def _set_address(self, name: str, vip: bytes, claim: Claim | None, txn: Any) -> None:
@@ -231,11 +233,7 @@ def _decode(vip: bytes, value: bytes) -> list[Claim]:
 
 
 def visible_rows(rows: Iterable[Any], barred: Barred, client: tuple[bytes, str | None, int] | None) -> list[Any]:
-    """Filter the rows of a virtual IP that has barred claims. `client` is a virtual IP, name and uid.
-
-    A barred client sees only the rows of its own name and user. All other clients see only the rows that are not
-    barred.
-    """
+    """Return the rows that `client` (virtual IP, name, uid) sees: if barred, its own; otherwise all but the barred."""
     barred_claimants = {(name, uid) for _, name, uid in barred}
     rows = list(rows)
     barred_rows = [row for row in rows if (host_id(row.host), row.name, row.uid) in set(barred)]

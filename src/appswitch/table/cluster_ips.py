@@ -11,7 +11,7 @@ from appswitch.table.codec import open_new_database, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import TableWriter
 
-#: This key exists while the agent's lease lasts, and holds its report on pods. Every other key is an address and port.
+#: Exists while the agent keeps renewing its lease, and holds its report on pods. Other keys are an address and port.
 _LEASE_KEY = b"active"
 _BATCH_SIZE = 64
 

@@ -28,7 +28,6 @@ _SETTERS = tuple(getattr(Service, name).__set__ for name in _FIELDS)
 
 
 def service_prefix(vip: bytes, port: int, proto: int) -> bytes:
-    """Return the common prefix of the keys of one service's instances."""
     return _PREFIX.pack(vip, proto, port)
 
 
@@ -43,7 +42,6 @@ def service_key(row: Service) -> bytes:
 
 
 def host_of_key(key: bytes) -> bytes:
-    """Return the host ID in a service's key."""
     return key[_HOST]
 
 

@@ -1,6 +1,7 @@
-"""Records which version of the service table the kernel generator's BPF maps reflect, so that writers can wait for it.
+"""A file that says which version of the service table the BPF maps reflect, so that the table's writers can wait.
 
-The compiler process writes the maps and this file. The BPF hooks trust the maps only until a lease expires.
+With `--generator kernel`, BPF programs (*hooks*) route connections by maps that a *compiler* process fills from the
+table. The compiler also writes this file. The hooks trust the maps only until a lease expires.
 """
 
 from __future__ import annotations
@@ -23,9 +24,7 @@ _FORMAT = struct.Struct("=QdQ")
 
 
 class Progress(NamedTuple):
-    """The table's `version` in the maps, the expiry of the hooks' lease, and the ID of the socket storage map
-    (`ends`).
-    """
+    """The table's `version` in the maps, the lease's expiry, and the ID of the BPF socket storage map (`ends`)."""
 
     version: int
     valid_until: float
@@ -33,7 +32,6 @@ class Progress(NamedTuple):
 
 
 def write(directory: str, progress: Progress) -> None:
-    """Save the progress in the table's `directory`. Raises OSError if that fails."""
     fd = os.open(_path(directory), os.O_WRONLY | os.O_CREAT, 0o600)
     try:
         os.write(fd, _FORMAT.pack(*progress))

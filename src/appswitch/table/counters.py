@@ -1,6 +1,4 @@
-"""The switch's counters. Each process writes its own small memory-mapped file without a lock; any process may read
-it.
-"""
+"""The switch's counters. Each process writes its own memory-mapped file without a lock; any process may read it."""
 
 from __future__ import annotations
 
@@ -104,8 +102,6 @@ _U64 = struct.Struct("=Q")
 
 
 class Counters:
-    """One process's counters, backed by the file `path`."""
-
     def __init__(self, path: str) -> None:
         fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         reserve(fd, _FILE_SIZE)

@@ -16,8 +16,6 @@ _IDENTIFYING_FIELDS = "client", "program", "tags", "service", "destination", "po
 
 
 class Denials:
-    """The denials databases in the LMDB environment of a `Table`."""
-
     def __init__(self, env: Any, writer: TableWriter, *, create: bool) -> None:
         self._env, self._writer = env, writer
         self.database = env.open_db(b"denials", create=create)

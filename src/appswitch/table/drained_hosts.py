@@ -1,4 +1,4 @@
-"""The replicated record by which a host announces that it is drained as a whole. Released versions write none."""
+"""The replicated record by which a host announces that it takes no new connections. Released versions write none."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ KIND = "drained"
 
 
 def announce(table: Table) -> None:
-    """Write or delete this host's record to match its drain mark. Raises OSError if the disk is full."""
+    """Write or delete this host's record to match whether it is drained. Raises OSError if the disk is full."""
     table.records.put(KIND, "", DRAIN in table.marks.of(HOST) or None)
 
 

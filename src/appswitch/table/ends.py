@@ -61,9 +61,7 @@ class Ends:
     """The ends that one worker knows, by cookie. A shared file preserves them across the worker's restarts."""
 
     def __init__(self, path: str, live: Callable[[], set[int]]) -> None:
-        """Load the file at `path`. `live` returns the cookies of all existing sockets; it is called if the file is
-        full.
-        """
+        """Load the file at `path`. When it is full, `live` is called for the cookies of all existing sockets."""
         self._live = live
         self._by_cookie: Final[dict[int, End]] = {}
         self._of_other_workers: dict[int, End] = {}
@@ -109,12 +107,12 @@ class Ends:
         end = self._of_other_workers.get(cookie)
         if end is None:
             for path in filter(os.path.exists, paths):
-                for cookies in read_ends(path):
-                    if cookies.cookie == cookie:
-                        cookies.in_progress = False
+                for stored in read_ends(path):
+                    if stored.cookie == cookie:
+                        stored.in_progress = False
                         if len(self._of_other_workers) >= _INITIAL_SLOTS:
                             self._of_other_workers.clear()
-                        end = self._of_other_workers[cookie] = cookies
+                        end = self._of_other_workers[cookie] = stored
         return end
 
     def latest(self, limit: int) -> Iterator[End]:
@@ -122,9 +120,7 @@ class Ends:
         return islice(reversed(self._by_cookie.values()), limit)
 
     def newest(self, programs: set[int]) -> set[int]:
-        """Return the cookies of the most recent ends of these programs, limited per program since it may have any
-        number.
-        """
+        """Return the cookies of the most recent ends of these programs, at most _INITIAL_SLOTS for each."""
         counts: Counter[int] = Counter()
         cookies = set()
         for end in reversed(self._by_cookie.values()):

@@ -37,9 +37,8 @@ _PREFIX = "flows-1."  # the number is the format version
 
 
 class Entry(NamedTuple):
-    """The cached data for recording equal flows.
+    """Cached for equal flows: their description's `reference` in `ring`, and their index in `Recorder.totals`.
 
-    `reference` locates their description in `ring`, and `total` is the index of their sum in `Recorder.totals`.
     `keep_alive` holds the objects whose id() is in the cache key.
     """
 
@@ -50,10 +49,7 @@ class Entry(NamedTuple):
 
 
 class Recorder:
-    """Records one process's flows in the table's `directory`.
-
-    In its methods, `started_at` is the start of the connect by linux.clock, or 0 if it was not measured.
-    """
+    """Records one process's flows. `started_at` is always a connect's start by linux.clock, or 0 if not measured."""
 
     def __init__(self, directory: str) -> None:
         try:
@@ -66,7 +62,7 @@ class Recorder:
         self.totals = self._names.cast("Q")
         self._total_slots = {name: slot for slot, (name, _) in enumerate(_unpack_totals(self._names))}
         self._entries: dict[Hashable, Entry] = {}
-        #: One word, read by the compiled core, that changes whenever all entries become invalid.
+        #: A counter, read by the worker's C extension, that grows whenever all cached entries become invalid.
         self.generation = memoryview(bytearray(8)).cast("Q")
 
     def add(self, flow: Flow, started_at: int = 0) -> None:
@@ -81,7 +77,7 @@ class Recorder:
         self.totals[total + 1] += count
 
     def reached(self, program: int, reach: Reach, row: Service, transport: str, started_at: int) -> None:
-        """Record a successful connect. This is faster than `add` when the decision `reach` is cached."""
+        """Record a successful connect to the instance `row`. Faster than `add` if the decision `reach` is cached."""
         key = id(reach), id(row), transport
         entry = self._entries.get(key)
         if entry is None:

@@ -14,8 +14,6 @@ _ALL = b"all"
 
 
 class Generations:
-    """The generations database in the LMDB environment of a `Table`."""
-
     def __init__(self, env: Any, *, create: bool) -> None:
         self._buckets = env.open_db(b"generations", create=create)
         self.database = self._buckets

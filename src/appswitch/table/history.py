@@ -54,9 +54,7 @@ class Writer:
 
     @property
     def generation(self) -> int:
-        """A number that changes when half of the descriptions' space is rewritten. Older references must not be
-        reused.
-        """
+        """Changes when half of the descriptions' space is rewritten. Older references must then not be reused."""
         return self.words[_WRITTEN] // (len(self._descriptions) // 2)
 
     def describe(self, fields: Sequence[object]) -> int:
@@ -84,10 +82,9 @@ def _storable(text: str) -> str:
 
 
 class Reading(NamedTuple):
-    """The result of reading the ring `id`, to which `written` records have been added in all.
+    """What was read from the ring `id`, which has had `written` records. `lost` unseen ones were overwritten.
 
-    `records` has (time, key in `descriptions`, value), oldest first. `lost` counts requested ones that were
-    overwritten.
+    `records` has (time, key in `descriptions`, value), oldest first.
     """
 
     id: str

@@ -19,10 +19,7 @@ from appswitch.table.writing import TableWriter
 
 
 class Marks:
-    """The marks database in the LMDB environment of a `Table`.
-
-    `keys_of` returns the keys of a program's rows, or of all local rows for None.
-    """
+    """The marks database. `keys_of` returns the keys of a program's rows, or of all local rows for None."""
 
     def __init__(
         self,
@@ -49,9 +46,7 @@ class Marks:
         return None if row.remote else most_severe(self.of(HOST), self.of(row.program), row.instance).reason or None
 
     def put(self, programs: Iterable[int], cause: str, mark: Mark | None) -> None:
-        """Set the programs' mark for a cause; None removes it. Raises OSError, changing nothing, if the disk is
-        full.
-        """
+        """Set or, for None, remove the programs' mark. Raises OSError, changing nothing, if the disk is full."""
         changed: dict[bytes, list[Event]] = {}
         with self._writer.transaction() as txn:
             for program in programs:

@@ -1,7 +1,8 @@
-"""Resolves a name for a particular client, for DNS answers and for queries.
+"""Resolves a name to a virtual IP for a particular client, for DNS answers and for queries.
 
 The client matters because a container's name may be scoped by its Compose project or namespace (`db.shop` for `db`),
-and because containers that their engine keeps apart must not see each other's names.
+and because containers that their engine (Docker, Kubernetes) keeps apart must not see each other's names. A *sandbox*
+is a container's or pod's network namespace. A `plain` container has no `appswitch.*` label.
 """
 
 from __future__ import annotations
@@ -19,8 +20,6 @@ from appswitch.table.store import Table
 
 
 class Match(NamedTuple):
-    """A full name and its virtual IP."""
-
     name: str
     vip: bytes
 
@@ -51,18 +50,16 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
 
 
 def overrides_engine(table: Table, name: str, client: Identity, container: Container) -> bool:
-    """Return whether a name that the engine also knows must resolve to its virtual IP: for balancing, health or
-    peers.
-    """
+    """Return whether to override the engine's DNS with the virtual IP, for balancing, health or remote instances."""
     match = None if container.in_pod else _exact_match(table, name, client, container)
-    own = table.sandboxes.of(container)
-    if match is None or own is None:
+    client_sandbox = table.sandboxes.of(container)
+    if match is None or client_sandbox is None:
         return False
     neighbours = [
         sandbox
         for sandbox in table.sandboxes.under(match.vip)
         if not (sandbox.host or sandbox.pod)
-        and _networks(own) & _networks(sandbox)
+        and _networks(client_sandbox) & _networks(sandbox)
         and engine_tags.isolation_reason(client.tags, sandbox.tags) is None
     ]
     return bool(neighbours) and (

@@ -23,9 +23,7 @@ _Address = tuple[bytes, int]
 
 
 class Outcomes(Recorder):
-    """One process's recorder. `count` increments a counter. In methods, `program` is the local client's number, or
-    0.
-    """
+    """One process's recorder. `count` increments a counter. `program` is always the local client's number, or 0."""
 
     def __init__(self, table: Table, count: Callable[[str], object]) -> None:
         super().__init__(table.directory)

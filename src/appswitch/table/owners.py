@@ -1,4 +1,4 @@
-"""Stores the [[owner]] entries of the policy in force, and the addresses that owned names currently have."""
+"""Stores the policy's [[owner]] entries, which reserve names for users and hosts, and the addresses of those names."""
 
 from __future__ import annotations
 
@@ -19,10 +19,7 @@ _ENTRIES_KEY, _HELD_PREFIX = b"owners", b"owners-held/"
 
 
 class StoredOwners:
-    """Keeps owners in the policy's `database`, under keys that released versions ignore.
-
-    `claimant` is `PolicyTable.claimant`.
-    """
+    """Uses keys of the policy's `database` that released versions ignore. `claimant` is `PolicyTable.claimant`."""
 
     def __init__(
         self, database: Any, claims: Claims, generations: Generations, claimant: Callable[[str, int], Party]

@@ -22,7 +22,7 @@ from appswitch.table.writing import TableWriter
 #: The kind of record that maps a host's user IDs to names.
 USERS = "users"
 #: The key, among USERS, of a host's capabilities. 0.2.0 takes any value there to mean that the host knows policies.
-#: With one record for both, a host is never mistaken for 0.2.0 while its records arrive or the policy gate is closed.
+#: With one record for both, a host is never mistaken for 0.2.0 while its records arrive or await its policy sync.
 CAPABILITIES = ""
 #: A kind for `changes`: established connections must be checked against the policy again.
 CUT = "policy-cut"
@@ -30,8 +30,6 @@ _HEAD, _RULES = b"head", b"rules"
 
 
 class PolicyTable:
-    """The policy database in the LMDB environment of a `Table`."""
-
     def __init__(
         self,
         env: Any,

@@ -1,7 +1,6 @@
 """Records: small values, stored by kind and key, that a host replicates to all members. They vanish with their host.
 
-A value is anything that MessagePack can encode. Another host's value may be malformed, so every reader must validate
-it.
+A value is anything that MessagePack can encode. Readers must validate it, since another host's may be malformed.
 """
 
 from __future__ import annotations
@@ -44,15 +43,13 @@ class Records:
     ) -> None:
         self._env, self._directory, self._writer, self._notify_router = env, directory, writer, notify_router
         self.database = env.open_db(b"records", create=create)
-        #: Hooks by kind, called once with each transaction that changes records of that kind.
+        #: Callbacks by kind, called once with each transaction that changes records of that kind.
         self.in_transaction: dict[str, Callable[[Any], None]] = {}
-        #: Hooks by kind, called for each changed record with its host, key, old value, new value and the transaction.
+        #: Callbacks by kind, called for each changed record with its host, key, old and new value, and the transaction.
         self.on_change: dict[str, Callable[[str, str, Any, Any, Any], None]] = {}
 
     def put(self, kind: str, key: str, value: Any) -> None:
-        """Write a local record; None deletes it. Raises ValueError if it is too large, and OSError if the disk is
-        full.
-        """
+        """Write a local record; None deletes it. Raises ValueError if too large, or OSError if the disk is full."""
         packed = None if value is None else pack(value)
         if not is_valid_name(kind, key) or len(packed or b"") > MAX_VALUE_SIZE:
             raise ValueError(f"no record can be of kind {kind!r} with such a key and value")
@@ -60,7 +57,6 @@ class Records:
             self._notify_router()
 
     def get(self, kind: str, key: str, host: str = "") -> Any:
-        """Return a record's value, or None if there is none."""
         with self._env.begin() as txn:
             return _value(txn.get(_key(kind, key, host), db=self.database))
 

@@ -1,4 +1,8 @@
-"""Gathers the inputs of the routing decision from the table. This is the only caller of `model.routing.route`."""
+"""Reads from the service table what `model.routing.route` needs to decide where a connection goes, and calls it.
+
+A destination is a program's virtual IP, an address of a *sandbox* (a container's or pod's network namespace), or an
+outside address. `lookup` finds out which, `decide` applies routing and policy, and `connect` does both for TCP.
+"""
 
 from __future__ import annotations
 
@@ -18,11 +22,11 @@ from appswitch.table.store import Table
 
 
 class Dependencies(NamedTuple):
-    """What a cached decision depends on."""
+    """Tells a caller that caches a decision when to discard it."""
 
-    #: The addresses whose generations cover it. None: any write to the table may outdate it.
+    #: Discard it when `Table.generation`, a change counter, moves for one of these. None means after any table write.
     addresses: Sequence[bytes] | None
-    #: `Lookup.virtual`, which follows the host's routes instead of the table. None if it does not matter.
+    #: Discard it when `address in Routes.virtual`, which follows the host's routes, differs from this. None: never.
     virtual: bool | None = None
 
 
@@ -42,39 +46,48 @@ class Routes:
         access: Access | None = None,
         is_live: Callable[[Service], bool] | None = None,
     ) -> tuple[Decision | Translate, Dependencies]:
-        """Decide a TCP connect. Rows that fail `is_live` are ignored."""
+        """Decide a TCP connect, ignoring listeners that fail `is_live`. `access` overrides the current policy."""
         table, client = self._table, caller.identity
-        vip, shown = where(client, address)
-        rows, known = table.lookup(vip, port, client=client)
+        vip, visible_address = where(client, address)
+        rows, vip_exists = table.lookup(vip, port, client=client)
         if vip == client.vip:
-            rows = table.sandboxes.visible(client, caller.container, rows, shown)
-        to = self.lookup(caller, address, port, TCP, list(filter(is_live, rows)), known=known)
-        if to.target is not None:
-            rows = table.lookup(to.target.vip, port, client=client)[0]
-            to = to._replace(rows=[row for row in filter(is_live, rows) if table.sandboxes.owns(to.target, row)])
-        decision = self.decide(caller, to, access)
-        if to.known:
+            rows = table.sandboxes.visible(client, caller.container, rows, visible_address)
+        destination = self.lookup(caller, address, port, TCP, list(filter(is_live, rows)), known=vip_exists)
+        if destination.target is not None:
+            rows = table.lookup(destination.target.vip, port, client=client)[0]
+            destination = destination._replace(
+                rows=[row for row in filter(is_live, rows) if table.sandboxes.owns(destination.target, row)]
+            )
+        decision = self.decide(caller, destination, access)
+        if destination.known:
             return decision, Dependencies((vip,))
         addresses = [vip]
         if caller.container is not None:
-            addresses.append(client.vip)  # covers its own sandbox
-        if to.target is not None:
-            addresses.append(to.target.vip)
-        dependencies = Dependencies(None if caller.egress == "gateway" else addresses, to.virtual)
-        if to.target is None and cluster_ip.applies_to(to.own) and (service := table.cluster_ips.get(address, port)):
+            addresses.append(client.vip)  # a change of the caller's sandbox is recorded under its virtual IP
+        if destination.target is not None:
+            addresses.append(destination.target.vip)
+        dependencies = Dependencies(None if caller.egress == "gateway" else addresses, destination.virtual)
+        if (
+            destination.target is None
+            and cluster_ip.applies_to(destination.own)
+            and (service := table.cluster_ips.get(address, port))
+        ):
             return Translate(service, decision), dependencies
         return decision, dependencies
 
     def lookup(
         self, caller: Caller, address: bytes, port: int, protocol: int, rows: Sequence[Service] = (), *, known: bool
     ) -> Lookup:
-        """Complete the result of `Table.lookup`. If there is a `target`, the caller must fill in its rows."""
+        """Classify a destination. `rows` and `known` (whether it is a virtual IP in use) come from `Table.lookup`.
+
+        If the result has a `target`, the sandbox with that address, the caller must fill in that sandbox's `rows`.
+        """
         if known or where(caller.identity, address)[0] == caller.identity.vip:
             return Lookup(address, port, protocol, rows, known=True)
-        own = self._table.sandboxes.of(caller.container)
-        target = self._table.sandboxes.at(address, own)
+        caller_sandbox = self._table.sandboxes.of(caller.container)
+        target = self._table.sandboxes.at(address, caller_sandbox)
         gateways = self._gateways() if caller.egress == "gateway" else ()
-        return Lookup(address, port, protocol, (), False, own, target, address in self.virtual, gateways)
+        return Lookup(address, port, protocol, (), False, caller_sandbox, target, address in self.virtual, gateways)
 
     def decide(self, caller: Caller, to: Lookup, access: Access | None = None) -> Decision:
         return route(caller, to, access or self._table.policy.access())

@@ -85,18 +85,16 @@ class SandboxTable:
     def visible(
         self, client: Identity, container: Container | None, rows: Iterable[Service], destination: bytes
     ) -> list[Service]:
-        """Filter the rows at the client's own virtual IP to those that it can reach at `destination`, such as
-        loopback.
-        """
-        own = self.of(container) if container is not None and container.private else None
+        """Filter the rows at the client's own virtual IP to those that it reaches at `destination`, e.g. loopback."""
+        client_box = self.of(container) if container is not None and container.private else None
         by_vip = not addresses.is_loopback(destination) and destination != addresses.OWN_LINK
         if container is not None and container.private:
-            others = by_vip and not container.exclusive
+            sees_other_boxes = by_vip and not container.exclusive
             return [
                 row
                 for row in rows
-                if (own is not None and self.owns(own, row))
-                or (others and engine_tags.isolation_reason(client.tags, row.tags) is None)
+                if (client_box is not None and self.owns(client_box, row))
+                or (sees_other_boxes and engine_tags.isolation_reason(client.tags, row.tags) is None)
             ]
         private = [] if by_vip else [box for box in self.under(client.vip) if box.private]
         return [row for row in rows if not any(self.owns(box, row) for box in private)]
@@ -125,7 +123,6 @@ class SandboxTable:
     def _on_record_changed(
         self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True
     ) -> None:
-        """Update the index for a record that has changed."""
         old, new = Sandbox.from_record(host, before), Sandbox.from_record(host, after)
         suffix = host_id(host) + key.encode()
         for box in filter(None, (old, new)):

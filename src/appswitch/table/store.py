@@ -1,8 +1,8 @@
 """The service table: an LMDB environment in the run directory, mapped by every process of the switch.
 
-Workers write their programs' rows, the supervisor writes programs and names, and the router writes the rows that other
-hosts send. Each host is the only author of its rows. Readers take no lock. Nothing is synced to disk, because neither
-the run directory nor the programs survive a reboot.
+A *row* is one listener, and a *claim* ties a name and a user to a virtual IP. Workers write their programs' rows, the
+supervisor writes programs and claims, and the router writes what other hosts send. Each host is the only author of its
+rows. Readers take no lock. Nothing is synced to disk, because neither the run directory nor programs survive a reboot.
 """
 
 from __future__ import annotations
@@ -80,10 +80,7 @@ def read_programs(path: str) -> list[dict[str, Any]]:
 
 
 class Table:
-    """One process's handle on the table. It must not be used after fork(): open another in the child.
-
-    In arguments, the host "" is this host.
-    """
+    """One process's handle on the table; after fork(), open another. In arguments, the host "" is this host."""
 
     def __init__(self, path: str, *, readonly: bool = False) -> None:
         self.directory = os.path.abspath(path)
@@ -200,7 +197,7 @@ class Table:
         if self._env.info()["last_pgno"] < max_pages:
             return
         with self._env.begin() as txn:
-            own = (self._services, self._own, self._programs, self._denials, self._members, self._relays)
+            direct = (self._services, self._own, self._programs, self._denials, self._members, self._relays)
             parts = (
                 *self._claims.databases,
                 self._generations.database,
@@ -208,12 +205,12 @@ class Table:
                 self.sandboxes.database,
                 self.cluster_ips.database,
             )
-            stats = [txn.stat(database) for database in (*own, *parts)]
+            stats = [txn.stat(database) for database in (*direct, *parts)]
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= max_pages:
             raise OSError(errno.ENOSPC, "it is full")
 
     def put_service(self, row: Service) -> None:
-        """Write a row of this host, with the state that its marks give it. Raises OSError if the table is full."""
+        """Write a local row, with its current health or drain state. Raises OSError if the table is full."""
         self._check_capacity()
         key = service_key(row)
         with self._writer.transaction() as txn:
@@ -273,7 +270,6 @@ class Table:
             return None if value is None else decode_service(value)
 
     def all_services(self) -> Iterator[Service]:
-        """Yield the rows of all hosts."""
         with self._env.begin() as txn:
             for value in txn.cursor(self._services).iternext(keys=False):
                 yield read_service(value)
@@ -293,23 +289,18 @@ class Table:
     # rows of other hosts, for the router ------------------------------------------------------------
 
     def host_keys(self, host: str) -> list[bytes]:
-        """Return the keys of one host's rows."""
         wanted_id = host_id(host)
         with self._env.begin() as txn:
             keys = txn.cursor(self._services).iternext(keys=True, values=False)
             return [bytes(key) for key in keys if host_of_key(key) == wanted_id]
 
     def replace_host_rows(self, host: str, rows: Iterable[Service]) -> None:
-        """Replace all rows of another host."""
         new: dict[bytes, Service | None] = {service_key(row): row for row in rows}
         removed = dict.fromkeys(key for key in self.host_keys(host) if key not in new)
         self.apply_host_changes(host, removed | new)
 
     def apply_host_changes(self, host: str, changes: Mapping[bytes, Service | None]) -> None:
-        """Write another host's rows in batches; None deletes one.
-
-        Raises ValueError if a key or row does not belong to `host`, or if `host` is this host.
-        """
+        """Write another host's rows in batches; None deletes one. Raises ValueError unless all are that host's."""
         wanted_id = host_id(host)
         items = list(changes.items())
         if wanted_id == OWN_HOST_ID or not all(
@@ -424,7 +415,6 @@ class Table:
             return {_ID.unpack(key)[0]: unpack(value) for key, value in txn.cursor(self._programs)}
 
     def program(self, number: int) -> dict[str, Any] | None:
-        """Return the record of a program of this host, or None."""
         with self._env.begin() as txn:
             value = txn.get(_ID.pack(number), db=self._programs)
             return None if value is None else unpack(value)
@@ -440,23 +430,18 @@ class Table:
         self._notify_router([vip])
 
     def apply_host_claims(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
-        """Write another host's claims by virtual IP; an empty list releases one. Raises ValueError for foreign
-        claims.
-        """
+        """Write another host's claims; an empty list releases an IP. Raises ValueError unless all are that host's."""
         self._claims.apply(host, changes)
 
     def claims_of_host(self, host: str) -> dict[bytes, list[Claim]]:
-        """Return all claims of one host, by virtual IP."""
         with self._env.begin() as txn:
             return self._claims.of_host(host, txn)
 
     def vips_of_host(self, host: str) -> list[bytes]:
-        """Return the virtual IPs that one host claims."""
         with self._env.begin() as txn:
             return self._claims.vips_of(host, txn)
 
     def own_claims(self, vip: bytes) -> list[Claim]:
-        """Return this host's claims to a virtual IP."""
         with self._env.begin() as txn:
             return self._claims.own(vip, txn)
 
@@ -474,7 +459,7 @@ class Table:
         self._claims.set_own_name(name)
 
     def epoch(self) -> int:
-        """Return the router's epoch, which is kept across its restarts (cluster.replica), or 0 if there is none."""
+        """Return the number that grows with each start of the router (cluster.replica), or 0 if there is none."""
         with self._env.begin() as txn:
             return self._claims.epoch(txn)
 

@@ -12,7 +12,6 @@ import os
 import struct
 import time
 
-#: The name of the lock file in the table's directory.
 FILE_NAME = "turns"
 #: Seconds that a large change sleeps before it checks for waiters. A process that has just slept keeps its processor
 #: for a while. Without the pause it would often be preempted in a transaction, while holding the write lock.

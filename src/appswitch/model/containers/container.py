@@ -1,4 +1,7 @@
-"""Describes a program that runs in a container: its addresses, open ports and DNS setup. Pure."""
+"""Describes a program that runs in a container: its addresses, open ports and DNS setup. Pure.
+
+The *engine* is Docker, Podman or Kubernetes' runtime. A *sandbox* is the network namespace that it made.
+"""
 
 from __future__ import annotations
 
@@ -43,9 +46,7 @@ class Attachment(NamedTuple):
 
 
 class Container(NamedTuple):
-    """The container of one program. It is stored as a JSON list. `sandbox.Sandbox` has what a pod's containers
-    share.
-    """
+    """The container of one program, stored as a JSON list. `sandbox.Sandbox` has what a pod's containers share."""
 
     #: The engine's container ID.
     id: str
@@ -67,7 +68,7 @@ class Container(NamedTuple):
     exclusive: bool = False
     #: Its value for the tag `engine_tags.ACCESS`, or "" if names are flat (not scoped by project or namespace).
     access: str = ""
-    #: True if it uses the engine's resolv.conf, and sees the engine's address as its own.
+    #: True if it keeps the engine's DNS and networking: it uses that resolv.conf, and sees that address as its own.
     engine_first: bool = False
     #: True if it has no `appswitch.*` label or annotation.
     plain: bool = False
@@ -83,9 +84,7 @@ class Container(NamedTuple):
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:
-        """Parse the JSON form, of which released versions wrote the first five fields. Raises TypeError if
-        malformed.
-        """
+        """Parse the JSON form; released versions wrote the first five fields. Raises TypeError if malformed."""
         container = cls(*document)
         return container._replace(attachments=[Attachment(*fields) for fields in container.attachments])
 
@@ -95,7 +94,7 @@ class Container(NamedTuple):
 
     @property
     def owns_port_53(self) -> bool:
-        """Whether DNS on its loopback is left alone. With an `appswitch.*` key, our names must resolve there too."""
+        """Whether DNS on its loopback is left alone. With an `appswitch.*` label, our names must resolve there."""
         asks_loopback = any(
             is_loopback(pack(server.partition("%")[0])) and server != DOCKER_DNS for server in self.resolvers
         )

@@ -95,10 +95,10 @@ def _parse_attachment(fields: Sequence[Any]) -> Attachment:
 
 
 def sandbox_at(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | None) -> Sandbox | None:
-    """Return the sandbox that `address` means to a client in `viewer` (None outside containers), preferring the
-    nearest.
+    """Return the sandbox that `address` means to a client in `viewer` (None outside containers).
 
-    Every host's engine assigns the same addresses, so another host's sandbox counts only on a network that spans hosts.
+    The viewer itself ranks first, then its networks, then this host. Every host's engine assigns the same addresses, so
+    another host's sandbox counts only on a network that spans hosts.
     """
     best, best_rank = None, 0
     for sandbox in candidates:
@@ -191,11 +191,11 @@ def network_tags(attachments: Iterable[Attachment]) -> Tags:
 def is_left_to_engine(
     container: Container | None, own: Sandbox | None, address: bytes, *, egress: str, virtual: bool
 ) -> bool:
-    """Return whether an address that no service has is always left to the engine's network, as it is under runc.
+    """Return whether an address that no service has is always left to the engine's network, as without AppSwitch.
 
     `egress` is the container's egress setting. `virtual` is true if the address is in a range of virtual IPs.
     """
-    if container is None or own is None or not container.engine_first:
+    if container is None or own is None or not container.engine_first:  # it does not keep the engine's networking
         return False
     on_link = [attached for attached in own.attachments if attached.is_on_link(address)]
     if egress == "deny":  # the default on internal networks

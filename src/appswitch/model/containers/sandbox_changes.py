@@ -22,19 +22,19 @@ class Retagged(NamedTuple):
 def attachments(
     before: Sequence[Attachment], current: Iterable[Attachment], neighbours: Sequence[Attachment]
 ) -> list[Attachment]:
-    """Return a sandbox's `current` addresses, completed with what is known of their networks.
+    """Return the `current` addresses of a container or pod, completed with what is known of their networks.
 
     A new address is on the network of a neighbour with the same subnet, because an engine lets no two networks overlap
     and removes none that has members. Otherwise its network counts as unknown and internal.
     """
-    known = {attached.address: attached for attached in before}
+    by_address = {attached.address: attached for attached in before}
     result = []
     for attached in current:
-        if attached.address not in known or not known[attached.address].network:
+        if attached.address not in by_address or not by_address[attached.address].network:
             same_subnet = (other for other in neighbours if other.network and other.subnet == attached.subnet)
-            template = next(same_subnet, known.get(attached.address, attached._replace(internal=True)))
-            known[attached.address] = template._replace(address=attached.address)
-        result.append(known[attached.address])
+            template = next(same_subnet, by_address.get(attached.address, attached._replace(internal=True)))
+            by_address[attached.address] = template._replace(address=attached.address)
+        result.append(by_address[attached.address])
     return result
 
 

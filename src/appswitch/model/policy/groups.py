@@ -32,9 +32,7 @@ ALLOWED = Verdict(True, "group")
 
 
 def is_group_typo(key: str) -> bool:
-    """Return whether a tag's key looks like a typo of `group`, by one letter or by case. Such a tag restricts
-    nothing.
-    """
+    """Return whether a tag's key differs from `group` by one letter or by case. Such a tag restricts nothing."""
     lowered = key.lower()
     if key == GROUP or not lowered.isalpha():
         return False
@@ -44,7 +42,6 @@ def is_group_typo(key: str) -> bool:
 
 
 def group_typo_warnings(keys: Iterable[str]) -> list[str]:
-    """Return a warning for each tag key that looks like a typo of `group`."""
     return [
         f"the tag {key!r} is not a `group` tag, so it restricts nothing: did you mean group?"
         for key in dict.fromkeys(keys)

@@ -65,7 +65,6 @@ class RuleIndex:
         return map(_unpack, self._rules)
 
     def first(self, client: Party, server: Party, port: int, protocol: int) -> Rule | None:
-        """Return the first rule that matches the connection, or None."""
         rules = self.candidates(client, server, port)
         return next((rule for rule in rules if rule.matches(client, server, port, protocol)), None)
 

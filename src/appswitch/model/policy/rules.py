@@ -58,9 +58,7 @@ EVERYBODY = Selector()
 
 
 class Rule(NamedTuple):
-    """One [[rule]], which starts at `line`. `ports` has (first, last) pairs, or is empty for all; `protocol` 0 is
-    any.
-    """
+    """One [[rule]], starting at `line`. `ports` has (first, last) pairs, or none for all. `protocol` 0 is any."""
 
     client: Selector
     server: Selector

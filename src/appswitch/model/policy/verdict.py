@@ -53,7 +53,7 @@ def decide(
         and client.host == server.host
         and from_different_files(client.tags, server.tags)
     ):
-        # Possible once owners no longer separate them.
+        # Two application files can come to share a virtual IP once no [[owner]] entry separates them.
         return Verdict(False, "it belongs to another folder's application")
     networks_apply = not (routed or outside or client.address == server.address)
     if networks_apply and (reason := isolation_reason(client.tags, server.tags)) is not None:

@@ -1,4 +1,4 @@
-"""When a UDP conversation stays with its instance, and when it fails over. The same for relays and gateways."""
+"""Decides whether a UDP conversation stays with its service instance or fails over, in relays and gateways. Pure."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ FAILING = OPEN - HEALTHY
 
 
 def must_leave(row: Service, others: Iterable[Service]) -> bool:
-    """Whether a conversation with `row` fails over. `others`: the instances that its client is allowed to reach."""
+    """Return whether to fail over: `row` is failing, and the client may reach a healthy instance among `others`."""
     return row.state in FAILING and any(other.state in HEALTHY for other in others)
 
 
 def undrained(rows: Iterable[Service], is_pinned: Callable[[Service], bool]) -> list[Service]:
-    """The rows as an existing conversation sees them: a drain of its own instance does not concern it."""
+    """Return the rows with the conversation's own (pinned) instance as up if it is drained, so that it can stay."""
     return [replace(row, state=UP) if row.state not in OPEN and is_pinned(row) else row for row in rows]

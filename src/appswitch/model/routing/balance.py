@@ -1,4 +1,9 @@
-"""Which instances of a service get new connections, and in which order they are tried."""
+"""Load balancing: orders the instances (listeners) of a service for a new connection or UDP conversation. Pure.
+
+Instances are first sorted into tiers: stalled ones come last, then those that failed recently, and local ones may come
+first. The service's method (`--balance`) orders each tier. A *turn* is the number of earlier connections to the
+service.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +20,7 @@ from appswitch.model.service import Service
 from appswitch.model.states import HEALTHY, OPEN, SLOW, STALLED
 
 ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH = METHODS = ProgramSpec.balance.choices
-#: These take this host's instances first.
+#: These methods prefer this host's instances.
 _NEAR_FIRST = (ROUND_ROBIN, RANDOM)
 _GOLDEN = (math.sqrt(5) - 1) / 2
 
@@ -24,17 +29,17 @@ Connections = Callable[[Service], int]
 
 
 def method(instances: Sequence[Service]) -> str:
-    """What the service asked for: the word of its first instance rules."""
+    """Return the service's balancing method, which is that of its oldest instance."""
     return min(instances, key=lambda row: (row.since, row.instance)).balance
 
 
 def usable(instances: Sequence[Service]) -> list[Service]:
-    """The healthy ones; all that are not drained when none is healthy."""
+    """Return the healthy instances or, if there are none, all that are not drained."""
     return [row for row in instances if row.state in HEALTHY] or [row for row in instances if row.state in OPEN]
 
 
 def endpoint(row: Service) -> str:
-    """What stands for one instance in `silent`."""
+    """Return the instance's host address and port, as the `silent` argument of `order` lists them."""
     return f"{row.real[0]} {row.real[1]}"
 
 
@@ -48,71 +53,73 @@ def order(
     *,
     prefer_local: bool = True,
 ) -> Sequence[Service]:
-    """Every usable instance once, the picked one first; the others follow for when it refuses.
+    """Return all usable instances: the chosen one first, and then the others in the order of failover.
 
-    `turn` counts the connections to this service before. `silent`: real addresses of hosts, and endpoints, that failed
-    lately. `client`: its address, for the hash. `connections` is asked only where the choice depends on it.
-    Without `prefer_local`, no method takes this host's instances first.
+    `silent` has the host addresses and `endpoint`s that failed recently. `client` is the address to hash. `connections`
+    is called only if the order depends on it. Without `prefer_local`, no method prefers this host's instances.
     """
     rows = usable(instances)
     if len(rows) < 2:
         return rows
     chosen = method(instances)
-    near_first, counted = prefer_local and chosen in _NEAR_FIRST, chosen == LEAST_CONNECTIONS
-    ranks: dict[tuple[bool, bool, bool], list[Service]] = {}
+    local_first, by_connections = prefer_local and chosen in _NEAR_FIRST, chosen == LEAST_CONNECTIONS
+    tiers: dict[tuple[bool, bool, bool], list[Service]] = {}
     for row in rows:
         remote = row.host != ""
         failed = remote and bool(silent) and (row.real[0] in silent or endpoint(row) in silent)
-        ranks.setdefault((row.state == STALLED, failed, remote and near_first), []).append(row)
-        counted = counted or row.state == SLOW  # in turn, all clients would end up in its queue
+        tiers.setdefault((row.state == STALLED, failed, remote and local_first), []).append(row)
+        by_connections = by_connections or row.state == SLOW  # round-robin would pile up clients in its queue
     ordered: list[Service] = []
-    for _, equals in sorted(ranks.items()):
-        if len(equals) == 1:
-            ordered += equals
+    for _, tier in sorted(tiers.items()):
+        if len(tier) == 1:
+            ordered += tier
         elif chosen == HASH:
-            ordered += nearest(equals, client)
+            ordered += nearest(tier, client)
         else:
-            start = _pick(equals, random.getrandbits(48) if chosen == RANDOM else turn)
-            rotated = equals[start:] + equals[:start]
-            if counted and connections is not None:
+            start = _pick(tier, random.getrandbits(48) if chosen == RANDOM else turn)
+            rotated = tier[start:] + tier[:start]
+            if by_connections and connections is not None:
                 rotated.sort(key=lambda row: connections(row) / (row.weight or 1))
             ordered += rotated
     return ordered
 
 
 def period(instances: Sequence[Service]) -> int:
-    """After how many turns `order` repeats itself, with nothing silent and `prefer_local`. 0 if it need not."""
+    """Return the turns after which `order` repeats, given `prefer_local` and no failures. 0 means that it may not."""
     rows, chosen = usable(instances), method(instances)
     if chosen not in (ROUND_ROBIN, SPREAD) or any(row.state == SLOW for row in rows):
         return 0
-    ranks: dict[tuple[bool, bool], list[int]] = {}
+    tiers: dict[tuple[bool, bool], list[int]] = {}
     for row in rows:
-        ranks.setdefault((row.state == STALLED, row.remote and chosen in _NEAR_FIRST), []).append(row.weight or 1)
-    return math.lcm(*(shares(tuple(weights))[0][-1] for weights in ranks.values()))
+        tiers.setdefault((row.state == STALLED, row.remote and chosen in _NEAR_FIRST), []).append(row.weight or 1)
+    return math.lcm(*(shares(tuple(weights))[0][-1] for weights in tiers.values()))
 
 
 def preferred(instances: Sequence[Service]) -> list[Service]:
-    """Those among which `order` picks its first, with nothing silent."""
-    rows, near_first = usable(instances), method(instances) in _NEAR_FIRST
-    ranks = [(row.state == STALLED, row.remote and near_first) for row in rows]
+    """Return the best tier, from which `order` picks its first instance if none has failed recently."""
+    rows, local_first = usable(instances), method(instances) in _NEAR_FIRST
+    ranks = [(row.state == STALLED, row.remote and local_first) for row in rows]
     best = min(ranks, default=None)
     return [row for row, rank in zip(rows, ranks, strict=True) if rank == best]
 
 
 def nearest(rows: Sequence[Service], client: bytes) -> list[Service]:
-    """In the order of the hash for this client's address."""
+    """Sort the instances by rendezvous hash for this client's address, best first."""
     return sorted(rows, key=lambda row: _distance(client, row))
 
 
 def _pick(rows: Sequence[Service], turn: int) -> int:
-    """Whose turn it is. In as many turns as the weights add up to, each is picked as often as its weight says."""
+    """Return the index for this turn of a weighted round-robin. In a round, each row is picked by its weight."""
     bounds, step = shares(tuple([row.weight or 1 for row in rows]))
     return bisect(bounds, turn * step % bounds[-1])
 
 
 @lru_cache(maxsize=256)
 def shares(weights: tuple[int, ...]) -> tuple[list[int], int]:
-    """Where each one's share of a round ends, and a step that visits all places of the round, well mixed."""
+    """Divide a round into slots by weight. Return the cumulative slot counts, and the step from one slot to the next.
+
+    The step is coprime to the total, to visit every slot. For unequal weights, the golden ratio interleaves them.
+    """
     unit = math.gcd(*weights)
     bounds = list(accumulate(weight // unit for weight in weights))
     total = bounds[-1]
@@ -121,11 +128,12 @@ def shares(weights: tuple[int, ...]) -> tuple[list[int], int]:
 
 
 def _distance(client: bytes, row: Service) -> tuple[float, float]:
-    """Weighted rendezvous hashing: the same on all hosts, and only an instance's own clients move when it goes."""
+    """Score by weighted rendezvous hashing: all hosts agree, and removing an instance moves only its own clients."""
     of_program = _fraction(client, f"{row.real[0]} {row.program}")
     return -math.log(of_program) / (row.weight or 1), _fraction(client, str(row.instance))
 
 
 @lru_cache(maxsize=4096)
 def _fraction(client: bytes, name: str) -> float:
+    """Hash the arguments to a number in (0, 1]."""
     return (int.from_bytes(blake2b(client + name.encode(), digest_size=6).digest()) + 1) / (1 << 48)

@@ -1,4 +1,4 @@
-"""A ClusterIP: an address of a Kubernetes Service, which stands for the addresses of its endpoints. Pure."""
+"""Translates a Kubernetes Service's ClusterIP to one of its endpoints, in place of kube-proxy. Pure."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from appswitch.model.routing.results import ByEngine, Decision, Deny, Refuse
 
 #: A larger Service is left to kube-proxy.
 MAX_ENDPOINTS = 2000
-#: Seconds for which the switch believes the node agent without hearing from it.
+#: The maximum number of seconds for which a report of the Kubernetes node agent stays valid without renewal.
 MAX_LEASE = 5.0
 _MAX_NAME = 200
 
@@ -47,40 +47,37 @@ class Choice(NamedTuple):
 
 
 def applies_to(client: Sandbox | None) -> bool:
-    """Only pods have ClusterIPs. One with firewall rules of its own, such as a mesh's, must send to the ClusterIP."""
+    """Return whether to translate for this client: a pod without firewall rules of its own, such as a mesh's."""
     return client is not None and client.pod and not any(each.isolated for each in client.attachments)
 
 
 def choices(
     service: ClusterIp, at: Address, first: int, decide: Callable[[bytes, int], Decision | Translate]
 ) -> Iterator[Choice]:
-    """The endpoints in the order in which to try them, from number `first` on. Each is decided when it is needed.
+    """Yield the endpoints in the order in which to try them, starting at index `first`. `decide` is called lazily.
 
-    Those without a listener come last. One that policy denies is given only if policy denies them all. Without
-    endpoints, the only choice is a refusal at the ClusterIP, `at`.
+    Endpoints without a listener come last. A denied one is yielded only if policy denies them all. If there are no
+    endpoints, the only choice is a refusal at the ClusterIP's own address, `at`.
     """
     if not service.endpoints:
         yield Choice(*at, Refuse(NO_LISTENER, cluster_ip=service.name))
-    closed: list[Choice] = []
+    not_listening: list[Choice] = []
     denied, count = [], len(service.endpoints)
     for index in range(first, first + count):
         address, port = service.endpoints[index % count]
-        found = decide(address, port)
-        choice = Choice(address, port, found.untranslated if isinstance(found, Translate) else found)
+        decision = decide(address, port)
+        choice = Choice(address, port, decision.untranslated if isinstance(decision, Translate) else decision)
         if isinstance(choice.decision, Deny):
             denied.append(choice)
         elif isinstance(choice.decision, ByEngine) and choice.decision.no_listener:
-            closed.append(choice)
+            not_listening.append(choice)
         else:
             yield choice
-    yield from denied[:1] if len(denied) == count else closed
+    yield from denied[:1] if len(denied) == count else not_listening
 
 
 def parse(key: str, value: object) -> tuple[Address, ClusterIp | None]:
-    """An entry as the node agent sends it: "ADDRESS PORT", and [name, endpoints in the same form] or None.
-
-    Raises ValueError if it is malformed.
-    """
+    """Parse the node agent's entry "ADDRESS PORT": [name, endpoints] or None. Raises ValueError if it is malformed."""
     address = parse_address(key)
     match value:
         case None:
@@ -93,7 +90,7 @@ def parse(key: str, value: object) -> tuple[Address, ClusterIp | None]:
 
 
 def parse_address(text: object) -> Address:
-    """From "ADDRESS PORT". Raises ValueError, also for an address that means something else in every namespace."""
+    """Parse "ADDRESS PORT". Raises ValueError if it is malformed, or loopback, wildcard, link-local or multicast."""
     host, _, port = str(text).partition(" ")
     address = ipaddress.ip_address(host)
     address = getattr(address, "ipv4_mapped", None) or address

@@ -1,4 +1,4 @@
-"""Tells the addresses that may leave the host from those that may not."""
+"""Identifies the destinations that must not be sent to the outside network: virtual IPs and local addresses. Pure."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from collections.abc import Callable
 from appswitch.model.address import MAPPED, is_any, is_link_local, is_loopback, is_multicast
 from appswitch.model.identity import vip_behind
 
-#: Of programs that have neither a name nor an address (RFC 3927).
+#: Programs with neither a name nor an address get their virtual IP from this range (RFC 3927).
 _LINK_LOCAL = "169.254.0.0/16"
-#: What denials name as the service.
+#: The service name in denials of connections to outside addresses.
 OUTSIDE = "outside"
 
 
 class Virtual:
-    """The addresses that only switches give out: `in` says whether one is never an address of the host's network."""
+    """The set of addresses that only AppSwitch assigns, for use with `in`. The host's network never has them."""
 
     def __init__(self, network: str, is_routed: Callable[[bytes], bool] = lambda _: False) -> None:
-        """`network`: where virtual IPs are derived from, in CIDR notation; ValueError when it is none of IPv4.
+        """`network` is the virtual IPs' range in CIDR notation. Raises ValueError unless it is IPv4.
 
-        `is_routed`: whether the host has an IPv4 address (4 bytes) there, or a network with it, all the same.
+        An address in it is excluded if `is_routed` says, given its 4 bytes, that the host has it or a route to it.
         """
         self._range, self._link_local = virtual_spans(network)
         self._is_routed = is_routed
@@ -32,12 +32,12 @@ class Virtual:
 
 
 def virtual_spans(network: str) -> list[tuple[bytes, bytes]]:
-    """The first and last address of the range, and of the link-local ones."""
+    """Return the (first, last) addresses of the virtual IPs' range and of the IPv4 link-local range."""
     return [_bounds(network), _bounds(_LINK_LOCAL)]
 
 
 def is_local(address: bytes) -> bool:
-    """Does it mean something on one host or link only? No gateway passes it on."""
+    """Return whether an address is meaningful only on one host or link, so that no gateway may forward it."""
     link_local6 = address[0] == 0xFE and address[1] & 0xC0 == 0x80
     return link_local6 or any(test(address) for test in (is_any, is_loopback, is_link_local, is_multicast))
 

@@ -1,4 +1,4 @@
-"""Finds the instances that a client may reach at a virtual IP, and checks connections that arrive for one."""
+"""Finds the instances (listeners) that a client may reach at a virtual IP, and checks incoming connections. Pure."""
 
 from __future__ import annotations
 
@@ -16,9 +16,7 @@ from appswitch.model.states import OPEN
 
 
 def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
-    """(virtual IP to look under, address as the peer sees it): one's own virtual IP is also meant by loopback, 0.0.0.0
-    and the device's own link-local address.
-    """
+    """Return the virtual IP to look up, and the destination that both sides see. Loopback means the client's own."""
     if is_any(destination):
         return client.vip, loopback_like(destination)
     if is_loopback(destination) or (destination == OWN_LINK and is_v4(client.vip)):
@@ -30,32 +28,34 @@ def resolve(
     client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access
 ) -> Reach | Refuse | Deny:
     """Decide a connection to a virtual IP. `rows` are all instances at that port of the IP that `where` returns."""
-    vip, shown = where(client, destination)
-    own = vip == client.vip
-    instances = [row for row in rows if row.takes(shown) and (own or (row.state in OPEN and not row.own_only))]
+    vip, visible_address = where(client, destination)
+    is_own_vip = vip == client.vip
+    instances = [
+        row for row in rows if row.takes(visible_address) and (is_own_vip or (row.state in OPEN and not row.own_only))
+    ]
     if len(instances) > 1:
         instances = _nearest(instances)
     if not instances:
         return Refuse(refusal_reason(rows), service=rows[0].label if rows else None)
-    # One virtual IP may have programs of several groups: the rule holds inside it too.
+    # Programs of several groups may share a virtual IP, so policy applies within it too.
     party = access.party(client)
     verdicts = [access.verdict(party, access.party(row), port, row.proto) for row in instances]
     allowed = [row for row, verdict in zip(instances, verdicts, strict=True) if verdict.allowed]
     if not allowed:
         return Deny(verdicts[0].rule, instances[0].label or show(vip, port), verdicts[0].line)
-    if not own:  # what a drained application says to itself goes on
+    if not is_own_vip:  # a drained application can still connect to itself
         allowed = balance.usable(allowed)
     allowed_ids = set(map(id, allowed))
     verdicts = [verdict for row, verdict in zip(instances, verdicts, strict=True) if id(row) in allowed_ids]
-    source = shown if own else client.source_for(shown)
-    if is_loopback(shown):
-        source = loopback_like(shown)  # 127.0.0.1 for all of 127/8, as the kernel has it
+    source = visible_address if is_own_vip else client.source_for(visible_address)
+    if is_loopback(visible_address):
+        source = loopback_like(visible_address)  # Linux uses the source 127.0.0.1 for all of 127/8
     kind = Audited if any(verdict.audit for verdict in verdicts) else Reach
-    return kind(allowed, shown, source, party, verdicts)
+    return kind(allowed, visible_address, source, party, verdicts)
 
 
 def _nearest(rows: Sequence[Service]) -> list[Service]:
-    """Of each program the listeners that the kernel would choose from; programs share a virtual IP as equals."""
+    """Keep each program's most specific listeners, as the kernel would. Programs do not outrank each other."""
     best: dict[tuple[str, int], int] = {}
     for row in rows:
         program = row.host, row.program
@@ -66,17 +66,17 @@ def _nearest(rows: Sequence[Service]) -> list[Service]:
 def arrives(
     row: Service, client: bytes, destination: bytes, port: int, party: Party | None = None, engine: bool = False
 ) -> bool:
-    """Can a connection of another host be for this row, by the virtual addresses that its caller's host gives?
+    """Return whether a connection from another host may be delivered to `row`, given the addresses in its header.
 
-    A loopback address stands for the virtual IP that both sides have. The address of a `party` from outside stands
-    for nobody; as at a published port, its family need not be the listener's. `engine`: the destination is an
-    address that its engine has given the row's container.
+    Loopback means that both sides have the same virtual IP. For an outside `party`, neither the client's address nor
+    the address family is checked. With `engine`, the destination is an address that Docker or the like gave the
+    container.
     """
     if party is not None and party.outside:
-        its = vip_behind(destination) == row.vip or destination == link_local(row.vip)
-        return its and port == row.port and not row.own_only
+        is_rows_address = vip_behind(destination) == row.vip or destination == link_local(row.vip)
+        return is_rows_address and port == row.port and not row.own_only
     loopback = is_loopback(destination)
     if port != row.port or not row.takes(destination) or not (loopback or engine or vip_behind(destination) == row.vip):
         return False
-    own = is_loopback(client) if loopback else vip_behind(client) == row.vip
-    return own or not (row.own_only or loopback)
+    same_vip = is_loopback(client) if loopback else vip_behind(client) == row.vip
+    return same_vip or not (row.own_only or loopback)

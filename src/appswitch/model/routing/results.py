@@ -1,4 +1,4 @@
-"""The possible results of `route.route`."""
+"""The possible results of `route.route`, which decides where a connection or a UDP conversation goes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from appswitch.model.service import Service
 
 @dataclass(frozen=True, slots=True)
 class Reach:
-    """Connect to one of `instances`, each of which has a verdict. Both sides see `source` and `destination`."""
+    """Connect to one of `instances`, each with its policy verdict. Both sides see `source` and `destination`."""
 
     instances: Sequence[Service]
     destination: bytes
@@ -25,12 +25,12 @@ class Reach:
 
 @dataclass(frozen=True, slots=True)
 class Audited(Reach):
-    """A `Reach` that an audit rule applies to. The compiled core leaves it to Python."""
+    """A `Reach` that an audit rule applies to. The worker's C fast path leaves it to Python, which records it."""
 
 
 @dataclass(frozen=True, slots=True)
 class Leave:
-    """Connect to the address itself, over a real network. The subclass says which."""
+    """Leave AppSwitch: connect to the address itself, over a real network. The subclass says which."""
 
     client: Party
     verdict: Verdict
@@ -38,7 +38,7 @@ class Leave:
 
 @dataclass(frozen=True, slots=True)
 class Direct(Leave):
-    """Use the host's network, or a container's usual way out."""
+    """Use the host's network, or a container's default route."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,7 +66,7 @@ class Deny:
     rule: str
     service: str
     line: int = 0
-    #: The destination is outside the table.
+    #: True if the destination is an outside address, not a service in the table.
     outside: bool = False
 
 

@@ -1,4 +1,7 @@
-"""The routing decision, for every protocol and generator."""
+"""Decides where a TCP connection or UDP conversation goes. `table.routes` gathers the inputs. Pure.
+
+A *sandbox* is the network namespace that a container engine, such as Docker, made for a container or pod.
+"""
 
 from __future__ import annotations
 
@@ -42,12 +45,12 @@ class Lookup(NamedTuple):
     protocol: int
     #: The instances at that port: those of the virtual IP, or of `target`.
     rows: Sequence[Service] = ()
-    #: The address is a program's virtual IP, or means the caller itself.
+    #: True if the address is a program's virtual IP, or means the caller itself.
     known: bool = False
     #: The caller's sandbox, and the one that has the address on its engine's network.
     own: Sandbox | None = None
     target: Sandbox | None = None
-    #: The address is of a range that only switches assign (`egress.Virtual`).
+    #: True if the address is in a range that only AppSwitch assigns (`egress.Virtual`).
     virtual: bool = False
     #: The egress gateways, including drained ones.
     gateways: Sequence[Service] = ()
@@ -58,15 +61,17 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
     if to.known:
         return resolve(caller.identity, to.address, to.port, to.rows, access)
     if to.target is not None:
-        found = sandbox.resolve(caller.identity, to.own, to.target, (to.address, to.port), to.protocol, to.rows, access)
-        # A program of the host is on no engine's network: to it, that network is outside.
-        if caller.container is not None or not isinstance(found, ByEngine):
-            return found
+        decision = sandbox.resolve(
+            caller.identity, to.own, to.target, (to.address, to.port), to.protocol, to.rows, access
+        )
+        # A program outside containers is on no engine's network, so it treats that network as outside.
+        if caller.container is not None or not isinstance(decision, ByEngine):
+            return decision
     return _outside(caller, to, access)
 
 
 def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
-    """The kernel generator compiles the same order of checks into address ranges (`kernel.routes`)."""
+    """Decide for an outside address. `kernel.routes` compiles the same checks, in the same order, for BPF."""
     by_engine = sandbox.is_left_to_engine(
         caller.container, to.own, to.address, egress=caller.egress, virtual=to.virtual
     )
