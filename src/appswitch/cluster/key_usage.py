@@ -1,4 +1,4 @@
-"""Estimates how many packets each cluster key has sealed on all hosts together. It never underestimates. Pure.
+"""Estimates how many packets each cluster key has sealed (encrypted) on all hosts together, never too few. No I/O.
 
 Nonces are random, so a key may seal at most 2^32 packets (gossip.seal). No host sees them all. Instead, each host
 multiplies its own packets by the number of hosts, and adopts any higher count that another host reports. The busiest

@@ -13,12 +13,10 @@ GOSSIP, HEADER = b"appswitch gossip 1", b"appswitch header 1"
 
 
 def new_secret() -> bytes:
-    """Return a random secret, for a new cluster or a key rotation."""
     return secrets.token_bytes(SIZE)
 
 
 def derive(secret: bytes, purpose: bytes) -> bytes:
-    """Return the 32-byte key for one purpose."""
     # Imported lazily, because it takes 8 MB and only cluster members need it.
     from cryptography.hazmat.primitives.hashes import SHA256
     from cryptography.hazmat.primitives.kdf.hkdf import HKDF

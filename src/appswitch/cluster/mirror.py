@@ -1,7 +1,9 @@
 """Connects the local service table to the replica (replica.py): publishes this host's rows, and writes other hosts'.
 
-Incoming rows are queued and written in batches (`write`), so that even a large update blocks neither the router's loop
-nor the table's other writers for long. Methods that return `list[bytes]` return the messages to broadcast.
+Incoming rows are queued and written in batches (`write`), so that no update blocks the router or other writers for
+long. A returned `list[bytes]` has messages to broadcast. In the table, the host "" is this one. A *claim* is a
+program's hold on a name and virtual IP, a *record* any other small replicated value, and an *epoch* numbers the
+router's starts. *Owners* are the policy's reservations of names and addresses (ownership.py).
 """
 
 from __future__ import annotations
@@ -32,15 +34,11 @@ _USERS_PREFIX = rows.record_key((USERS, ""))
 
 
 class LastSeen(NamedTuple):
-    """What was last known of a host that is gone.
+    """What was last known of a gone host; None means unknown. `standby` means that its programs outlive its switch."""
 
-    `names` are its programs' names and virtual IPs, and `capabilities` the features of its version; each is None if
-    unknown. `standby` is whether it had a `STANDBY` record.
-    """
-
-    names: list[str] | None
+    names: list[str] | None  # its programs' names and virtual IPs
     standby: bool
-    capabilities: list[str] | None = None
+    capabilities: list[str] | None = None  # the features of its version
 
 
 class Mirror:
@@ -124,8 +122,8 @@ class Mirror:
             elif len(key) == _VIP_SIZE:
                 claims = _published_claims(self._table.own_claims(key))
                 changes[rows.claims_key(key)] = rows.claims_value(claims) if claims else None
-        known = self.replica.rows(self.me)
-        return self._change({k: v for k, v in changes.items() if v is not None or k in known})
+        published_rows = self.replica.rows(self.me)
+        return self._change({k: v for k, v in changes.items() if v is not None or k in published_rows})
 
     def _change(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
         return self._apply_effects(
@@ -133,7 +131,6 @@ class Mirror:
         )
 
     def set_ring(self, ring: Ring) -> list[bytes]:
-        """Publish the key ring that this host uses."""
         self.rings[self.me] = ring
         return self._apply_effects(self.replica.change({rows.RING: rows.ring_value(ring)}))
 
@@ -172,25 +169,25 @@ class Mirror:
 
     def last_seen(self, host: str) -> LastSeen:
         """Return what is known of a host that has failed or left, and whose rows are no longer in the table."""
-        version, known = self.replica.version(host), self.replica.last_rows(host)
-        if not known:
+        version, last_rows = self.replica.version(host), self.replica.last_rows(host)
+        if not last_rows:
             return LastSeen(None, standby=False)
         if self._last_seen.get(host, (None,))[0] != version:
             names = set()
-            for key in filter(rows.vip_of_claims, known):
+            for key in filter(rows.vip_of_claims, last_rows):
                 with suppress(rows.MalformedRow):
-                    for claim in rows.claims(host, key, known[key]):
+                    for claim in rows.claims(host, key, last_rows[key]):
                         names |= {unpack(claim.vip), claim.name or unpack(claim.vip)}
-            standby = rows.record_key((STANDBY, "")) in known
-            self._last_seen[host] = version, LastSeen(sorted(names), standby, _capabilities(known))
+            standby = rows.record_key((STANDBY, "")) in last_rows
+            self._last_seen[host] = version, LastSeen(sorted(names), standby, _capabilities(last_rows))
         return self._last_seen[host][1]
 
     def forget_all_but(self, hosts: Container[str]) -> None:
         """Forget every host except these, which must include the dead members that the gossip remembers."""
         self.replica.forget_all_but(hosts)
-        for known in (self.rings, self.programs, self._last_seen):
-            for host in [host for host in known if host not in hosts]:
-                del known[host]
+        for by_host in (self.rings, self.programs, self._last_seen):
+            for host in [host for host in by_host if host not in hosts]:
+                del by_host[host]
 
     def drop_inherited(self) -> None:
         """Remove the previous router's rows of hosts that have sent nothing since this router started."""
@@ -211,11 +208,11 @@ class Mirror:
     def _replace_inherited(self, host: str) -> None:
         """Queue the changes that replace a previous router's rows of this host with the replica's."""
         self._inherited.discard(host)
-        known = self.replica.rows(host)
+        replica_rows = self.replica.rows(host)
         in_table = {_replica_key(key) for key in self._table.host_keys(host)}
         in_table |= {rows.claims_key(vip) for vip in self._table.vips_of_host(host)}
         in_table |= {rows.INFO, *self._records(host)}
-        self._pending.setdefault(host, {}).update(dict.fromkeys(in_table - known.keys()) | known)
+        self._pending.setdefault(host, {}).update(dict.fromkeys(in_table - replica_rows.keys()) | replica_rows)
 
     @property
     def is_written(self) -> bool:
@@ -226,8 +223,8 @@ class Mirror:
         """Queue the rows again that could not be written."""
         unwritten, self._unwritten = self._unwritten, {}
         for host, keys in unwritten.items():
-            known = self.replica.rows(host)
-            self._pending.setdefault(host, {}).update({key: known.get(key) for key in keys})
+            replica_rows = self.replica.rows(host)
+            self._pending.setdefault(host, {}).update({key: replica_rows.get(key) for key in keys})
 
     def follow_owners(self) -> bool:
         """Queue the rows whose verdict a change of the owners may alter. Returns whether there is anything to write."""
@@ -348,11 +345,11 @@ class Mirror:
 
     def _warn_of_lost_claims(self, vip: bytes) -> None:
         """Log each local claim to this virtual IP that lost to another host's, because its programs are unreachable."""
-        if own := _published_claims(self._table.own_claims(vip)):
+        if local_claims := _published_claims(self._table.own_claims(vip)):
             admitted = self._table.claims(vip)
             held = {(claim.name, claim.uid) for claim in admitted if not claim.host}
             holder = next((claim for claim in admitted if claim.host), None)
-            for claim in own:
+            for claim in local_claims:
                 if (claim.name, claim.uid) not in held and holder is not None:
                     log.warning(
                         "%s of user %d is held by %s of user %d on host %s, which claimed it first: its programs "
@@ -373,7 +370,7 @@ def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:
 
 
 def _replica_key(key: bytes) -> bytes:
-    """Convert a service's key in the table to its key in the replica."""
+    """Convert a service's key in the table to its key in the replica, which omits the host's id (bytes 19 to 26)."""
     return rows.service_key_of(key[:19], key[27:])
 
 

@@ -1,7 +1,8 @@
-"""Checks other hosts' rows against the policy's owners, which reserve names, addresses and tags for certain parties.
-Pure.
+"""Checks other hosts' rows in the service table against the policy's `[[owner]]` entries. No I/O.
 
-mirror.py ignores the rows that fail, so that a host cannot impersonate a service that it does not own.
+These reserve names, addresses and tags for certain users and hosts. mirror.py ignores the rows that fail, so that no
+host can impersonate a service. A row is a service, a *claim* (a program's hold on a name and virtual IP) or a *record*:
+a gateway, a port published on gateways, or a *sandbox* (a container's network namespace, which root claims).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from appswitch.table import gateways, sandboxes
 
 
 class RowCheck:
-    """Each method returns why a row is refused, or None. `claimant` returns the party for a host and user ID."""
+    """Each method returns the rule that refuses a row, or None. `claimant` describes a host's user to the policy."""
 
     def __init__(self, owners: Owners, claimant: Callable[[str, int], Party]) -> None:
         self.owners, self._claimant = owners, claimant
@@ -41,7 +42,7 @@ class RowCheck:
                 case [str() | None as name, bytes(vip), int(uid), *_] if len(vip) == 16:
                     return self._refusal(host, uid, {"name": name, "address": vip})
         if kind == sandboxes.KIND and (sandbox := Sandbox.from_record(host, value)) is not None:
-            routed = [pack(each.address) for each in sandbox.attachments if each.routed]
+            routed = [pack(attachment.address) for attachment in sandbox.attachments if attachment.routed]
             claimed = {"name": sandbox.name, "address": sandbox.vip, "tags": sandbox.tags}
             return self._refusal(host, 0, claimed, sandbox.aliases, routed)
         return None
@@ -59,22 +60,25 @@ class RowCheck:
 
 
 def subject_to_owners(host_rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
-    """Return those of a host's rows that owners apply to."""
     return {key: value for key, value in host_rows.items() if _is_subject_to_owners(key)}
 
 
 def affected(host_rows: Mapping[bytes, bytes], before: Owners, after: Owners) -> dict[bytes, bytes]:
-    """Return those of a host's rows whose verdict may differ between two states of the owners."""
+    """Return those of a host's rows that a change of the owners from `before` to `after` may accept or refuse anew."""
     if (before.entries, before.network) != (after.entries, after.network):
         return subject_to_owners(host_rows)
-    forms = list(_changed_addresses(before, after))
+    changed_addresses = list(_changed_addresses(before, after))
     return subject_to_owners(
-        {key: value for key, value in host_rows.items() if any(each in key or each in value for each in forms)}
+        {
+            key: value
+            for key, value in host_rows.items()
+            if any(each in key or each in value for each in changed_addresses)
+        }
     )
 
 
 def _changed_addresses(before: Owners, after: Owners) -> Iterator[bytes]:
-    """Yield each address whose holder changed, both packed and as text, because rows contain either form."""
+    """Yield each address whose reserved names (`held`) changed, packed and as text: rows contain either form."""
     for address in before.held.keys() | after.held.keys():
         if before.held.get(address) != after.held.get(address):
             yield from (address, unpack(address).encode())

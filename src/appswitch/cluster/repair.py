@@ -36,7 +36,7 @@ class Repair:
 
     def __init__(self, replica: Replica, rng: random.Random, others: Callable[[], Sequence[str]]) -> None:
         self._replica, self._rng, self._others = replica, rng, others
-        self._silent: dict[str, tuple[int, int]] = {}  # their versions when they joined
+        self._silent: dict[str, tuple[int, int]] = {}  # members that joined, with the (epoch, seq) of their rows then
         self._compare_at = self._fetch_at = math.inf
         self._delay = FETCH_DELAY
         self._attempt = self._last_behind = 0
@@ -91,7 +91,7 @@ class Repair:
                     self._rng.choice(others), {host: self._replica.packed_version(host) for host in behind[:MAX_WANTED]}
                 )
             ]
-        # If fetches do not help, the author may be unaware of its earlier epoch. A comparison reveals that to it.
+        # If fetches do not help, the author may have forgotten its versions from before a restart. Comparing tells it.
         futile = self._attempt > 1
         return [
             RepairRequest(host, {} if futile else {host: self._replica.packed_version(host)})

@@ -34,7 +34,7 @@ MAX_ROWS, MAX_BYTES = 1 << 18, 256 << 20
 MAX_FETCH_SIZE = 8 << 20
 #: The key under which a signature travels with the rows. It is not one of them.
 SIGNATURE = b"!"
-#: How many more restarts than `Replica.starts` this host is assumed to have possibly had.
+#: How far an epoch's start count may exceed `Replica.starts` for this host to still supersede it.
 _UNCOUNTED_STARTS = 1 << 20
 _RANDOM_BITS = 32
 _RANDOM_MASK = (1 << _RANDOM_BITS) - 1
@@ -131,7 +131,6 @@ class Replica:
         return (0, 0) if state is None else state.version
 
     def packed_version(self, host: str) -> bytes:
-        """Return `version` in the packed form that peers compare."""
         return pack_version(*self.version(host))
 
     def behind(self) -> list[str]:
@@ -309,12 +308,10 @@ class Replica:
         return effects
 
     def forget_all_but(self, hosts: Container[str]) -> None:
-        """Forget every host except these."""
         for host in [host for host in self._states if host not in hosts]:
             self.forget(host)
 
     def forget(self, host: str) -> None:
-        """Drop everything that is known of a host."""
         if host != self._me and (state := self._states.pop(host, None)) is not None:
             self._waiting -= len(state.waiting)
             self._rows -= len(state.rows)

@@ -77,16 +77,14 @@ class Ring:
 
     @property
     def secrets(self) -> list[bytes]:
-        """The secrets, in the order of `names`."""
+        """The secrets, in the order of `names`: the primary's first."""
         return [secret for name in self.names if (secret := self.known[name].secret) is not None]
 
     @property
     def secret(self) -> bytes:
-        """The primary key's secret."""
         return self.secrets[0]
 
     def has(self, name: str) -> bool:
-        """Return whether a key of this name is installed."""
         key = self.known.get(name)
         return key is not None and key.secret is not None
 

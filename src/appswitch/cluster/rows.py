@@ -41,8 +41,8 @@ class MalformedRow(ValueError):
 
 
 def is_published(row: Service) -> bool:
-    """Return whether to replicate a local service: it has a port for other hosts, and is not private to its program."""
-    return bool(row.epoch and row.real[0]) and not row.alone
+    """Return whether other hosts can use a local service: it has a host port (`real`), and is not private."""
+    return bool(row.epoch and row.real[0]) and not row.alone  # `epoch` is a random id, set when that port opens
 
 
 def service_key(row: Service) -> bytes:

@@ -12,8 +12,7 @@ from appswitch.cluster.ring import KeyRefused, parse
 from appswitch.cluster.underlay import can_be_reached
 from appswitch.text.number import whole
 
-#: Serf's default port.
-PORT = 7946
+PORT = 7946  # Serf's default
 #: The values of --serf other than a key: no encryption, and no Serf.
 PLAIN, OFF = "plain", "off"
 

@@ -42,15 +42,12 @@ class TokenError(ValueError):
 
 @dataclass(frozen=True, slots=True)
 class Token:
-    """A decoded token. `label` is the cluster's public id, and `addresses` are the members' gossip endpoints.
-
-    `pin` is the hash of the authority's certificate if the cluster is secure.
-    """
+    """A decoded token. `label` is the cluster's public id, and `addresses` are the members' gossip endpoints."""
 
     label: str
     secret: bytes = field(repr=False)
     addresses: tuple[tuple[str, int], ...]
-    pin: bytes = b""
+    pin: bytes = b""  # in a secure cluster, the hash of the authority's certificate
 
 
 def new_label(network: ipaddress.IPv4Network | None = None) -> str:

@@ -30,11 +30,10 @@ def can_be_reached(text: str) -> bool:
 
 
 def choose(wanted: str, assigned: Sequence[InterfaceAddress], current: str = "") -> str:
-    """Return the assigned address that `wanted`, an interface name or an address, selects. Raises NoAddress if none
-    does.
+    """Return the assigned address that `wanted`, an interface name or an address, selects, or raise NoAddress.
 
-    IPv4 is preferred to IPv6. `current`, the address in use, is kept while it exists. Its replacement must be of the
-    same family, because the gossip's sockets are.
+    IPv4 is preferred. `current`, the address in use, is kept while it exists. Its replacement must be of the same
+    family, because the gossip's sockets are.
     """
     if is_address(wanted):
         text = str(ipaddress.ip_address(wanted))
@@ -60,10 +59,7 @@ def choose(wanted: str, assigned: Sequence[InterfaceAddress], current: str = "")
 
 
 def source_address_for(targets: Iterable[tuple[str, int]], current: str = "") -> str:
-    """Return the kernel's source address for the first target that has a route. Raises NoAddress if none has.
-
-    If `current`, the address in use, is given, only targets of its family are tried.
-    """
+    """Return the source address for the first routable target (of the family of `current`), or raise NoAddress."""
     last_error = None
     for address, _ in targets:
         if current and (":" in address) != (":" in current):

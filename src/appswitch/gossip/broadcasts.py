@@ -63,7 +63,6 @@ class Broadcasts:
         return dropped
 
     def forget(self, about: str) -> None:
-        """Drop the queued broadcast with this subject, if any."""
         number = self._about.get(about)
         if number is not None:
             self._remove(number)
@@ -80,11 +79,9 @@ class Broadcasts:
         return bool(self._order) and self._order[0][0] == 0
 
     def take(self, space: int, overhead: int, limit: int, max_messages: int, *, fresh: bool = False) -> list[bytes]:
-        """Return up to `max_messages` messages for one datagram. With `overhead` bytes each, they fit into `space`
-        bytes.
+        """Return messages that fit into `space` bytes, with `overhead` bytes each. With `fresh`, only unsent ones.
 
-        Each counts as sent once more, and leaves the queue after `limit` transmissions. With `fresh`, only messages
-        that were never sent are returned.
+        Each counts as sent once more, and leaves the queue after `limit` transmissions.
         """
         taken: list[_Broadcast] = []
         sent = 0

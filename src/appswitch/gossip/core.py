@@ -38,7 +38,7 @@ def push_pull_scale(members: int) -> int:
 
 
 class Core:
-    """One member's protocol state. `local_state` returns the delegate's state for a push/pull (full exchange)."""
+    """One member's protocol state. `local_state` returns the state of the *delegate*, the application above it."""
 
     def __init__(
         self,
@@ -51,10 +51,7 @@ class Core:
         versioned_state: VersionedState | None = None,
         now: float,
     ) -> None:
-        """`versioned_state` lets members compare the delegate's state; without it, they exchange only full states.
-
-        Raises ValueError if the settings are invalid.
-        """
+        """Raise ValueError if `settings` are invalid. Without `versioned_state`, only full states are exchanged."""
         if not 0 < len(settings.name.encode()) <= MAX_NAME:
             raise ValueError(f"a member's name has 1 to {MAX_NAME} octets")
         _check_meta(settings.meta)
@@ -86,7 +83,6 @@ class Core:
 
     @property
     def local(self) -> Member:
-        """This member."""
         return self._roster.local.snapshot()
 
     def members(self) -> list[Member]:
@@ -138,7 +134,6 @@ class Core:
     # Datagrams
 
     def receive(self, datagram: bytes, source: Address, now: float) -> list[Effect]:
-        """Handle a received datagram."""
         self._count("gossip_received", 1)
         try:
             messages = self._envelope.unwrap(datagram)
@@ -186,10 +181,9 @@ class Core:
     # TCP exchanges
 
     def serve(self, message: Message, now: float, cipher: AESGCM | None = None) -> tuple[bytes | None, list[Effect]]:
-        """Handle a request on an inbound connection. Return the response, if any, and the effects. Raises Rejected.
+        """Answer an inbound TCP request with any response and the effects, or raise Rejected.
 
-        `cipher` is the key of the request. The response uses it too, so that a peer that missed a key change can read
-        it.
+        The response uses the request's key, `cipher`, so that a peer that missed a key change can read it.
         """
         try:
             answer = self.streams.answer(message, now, cipher)
@@ -245,7 +239,6 @@ class Core:
         return self._finish(now)
 
     def set_address(self, advertise: Address, now: float) -> list[Effect]:
-        """Announce this member's new address."""
         self._roster.change_self(advertise, self._roster.local.meta)
         return self._finish(now)
 

@@ -1,7 +1,4 @@
-"""The effects that the pure gossip core returns. node.py, or a test's simulator, carries them out in order.
-
-The "delegate" is the application that uses the gossip (`node.Delegate`).
-"""
+"""The effects that the gossip core returns, for node.py to carry out in order. The "delegate" is the application."""
 
 from __future__ import annotations
 

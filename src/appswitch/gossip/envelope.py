@@ -95,17 +95,17 @@ class Envelope:
         message = self._strip_label(datagram)
         if self.keys is not None:
             message = self.keys.open(message, self.label)
-        if message[:1] == b"\x0c":
+        if message[:1] == b"\x0c":  # Kind.CRC
             if len(message) < _CRC_HEADER or zlib.crc32(message[_CRC_HEADER:]) != int.from_bytes(message[1:5], "big"):
                 raise malformed("the checksum is wrong")
             message = message[_CRC_HEADER:]
-        if message[:1] == b"\x09":
+        if message[:1] == b"\x09":  # Kind.COMPRESS
             message = expand_fields(unpack(message[1:]), MAX_DATAGRAM)
         return split_compound(message)
 
     def _strip_label(self, datagram: bytes) -> bytes:
         if not self._header:
-            if datagram[:1] == b"\xf4":
+            if datagram[:1] == b"\xf4":  # Kind.LABEL
                 raise Rejected("foreign_cluster", "a packet with a label")
             return datagram
         if not datagram.startswith(self._header):

@@ -1,7 +1,4 @@
-"""Decompresses memberlist's messages: LZW, least significant bit first, 8-bit literals, codes of up to 12 bits.
-
-This is the format of GIF images (GIF89a specification, appendix F) and of Go's compress/lzw.
-"""
+"""Decompresses memberlist's LZW (Go's compress/lzw; GIF89a, appendix F): LSB first, 8-bit literals, 9-12 bit codes."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""The types that describe a gossip member: its state, address, metadata and incarnation.
-
-The incarnation is a counter that only the member itself raises. It orders the messages about that member.
-"""
+"""The types that describe a gossip member. Its *incarnation*, a counter that only it raises, orders news about it."""
 
 from __future__ import annotations
 

@@ -23,8 +23,6 @@ _MAX_DEPARTED = 4096
 
 
 class Roster:
-    """All known members, including this one."""
-
     def __init__(
         self,
         settings: NodeSettings,
@@ -41,7 +39,7 @@ class Roster:
         self._health = health
         self._rng = rng
         self._count = count
-        versions = bytes([1, 5, 2, *settings.versions])
+        versions = bytes([1, 5, 2, *settings.versions])  # memberlist's protocol: minimum, maximum, current
         raw = pack_address(advertise[0])
         self.local = MemberRecord(settings.name, raw, *advertise, settings.meta, versions, 1, MemberState.ALIVE, now)
         self.records: dict[str, MemberRecord] = {settings.name: self.local}
@@ -210,7 +208,6 @@ class Roster:
                 raise Rejected("incompatible", text)
 
     def leave(self, now: float) -> None:
-        """Broadcast that this member is leaving."""
         self.leaving = True
         if self.local.state != MemberState.LEFT:
             self._set_state(self.local, MemberState.LEFT, now)

@@ -1,4 +1,4 @@
-"""Runs a gossip member in an asyncio loop: gives the pure core its sockets and timers, and calls the delegate."""
+"""Runs a gossip member in an asyncio loop: gives core.py, the protocol's logic, its sockets and timers."""
 
 from __future__ import annotations
 
@@ -100,12 +100,10 @@ class Node:
 
     @property
     def local(self) -> Member:
-        """This member."""
         return self._core.local
 
     @property
     def payload_limit(self) -> int:
-        """The maximum size of a user message, in bytes."""
         return self._core.payload_limit
 
     @property
@@ -233,14 +231,14 @@ class Node:
     async def move(self, address: str) -> None:
         """Like `set_address`, but leave first: memberlist's own members accept a new address only after a leave."""
         check_reachable(address)
-        for alive in (*[True] * self.has_stale_address, False, False):  # twice, because one leave message may be lost
+        # Announce that we are alive at a stale address, if any. Then leave twice, because one message may be lost.
+        for alive in (*[True] * self.has_stale_address, False, False):
             self._apply(self._core.leave_old_address((address, self.local.port), self._loop.time(), alive=alive))
             await asyncio.sleep(self._settings.timings.gossip_interval / 2)
         if self.local.address == address:  # otherwise the address has changed again meanwhile
             self.set_address(address)
 
     def expel(self, name: str) -> None:
-        """Mark another member as having left; see `Roster.expel`."""
         self._apply(self._core.expel(name, self._loop.time()))
 
     def set_meta(self, meta: bytes) -> None:
@@ -364,10 +362,7 @@ class Node:
             log.debug("exchange with %s:%d failed: %s", *stream.to, error)
 
     async def _exchange(self, stream: Stream, *, joining: bool = False) -> None:
-        """Perform a TCP exchange and pass the result to the core.
-
-        Raises OSError, TimeoutError, Rejected or StreamClosed, and NameTaken if `joining` finds our name in use.
-        """
+        """Perform a TCP exchange for the core. Raises what `Connections.request` does, or NameTaken if `joining`."""
         message: Message | None = None
         try:
             response = await self._connections.request(stream)

@@ -44,7 +44,7 @@ class Outbox:
 
     def post_together(self, messages: list[bytes], to: Address, versions: bytes = b"") -> None:
         """Send these messages in one datagram."""
-        crc = len(versions) > 1 and versions[1] >= 5
+        crc = len(versions) > 1 and versions[1] >= 5  # the receiver's highest protocol version; 5 added checksums
         self.effects.append(SendDatagram(self.envelope.wrap(make_compound(messages), crc=crc), to))
 
     def gossip(self, to: Address, versions: bytes) -> None:

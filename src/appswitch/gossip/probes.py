@@ -99,7 +99,6 @@ class Prober:
         )
 
     def tick(self, now: float) -> None:
-        """Run all timers that are due."""
         while _earliest_deadline(self._relays) <= now:
             seq = next(iter(self._relays))
             relay = self._late_relays[seq] = self._relays.pop(seq)
@@ -164,10 +163,10 @@ class Prober:
             self._count("gossip_busy", 1)
             return
         seq = self._new_seq()
-        ping, to = wire.encode(Ping(seq, message.node)), (message.target, message.port)
+        ping, target = wire.encode(Ping(seq, message.node)), (message.target, message.port)
         repeat_at, deadline = now + self._timings.probe_repeat, now + _NACK_FRACTION * self._timings.probe_timeout
-        self._relays[seq] = _Relay(ping, to, repeat_at, requester, message.seq, message.nack, deadline)
-        self._outbox.post(ping, to)
+        self._relays[seq] = _Relay(ping, target, repeat_at, requester, message.seq, message.nack, deadline)
+        self._outbox.post(ping, target)
 
     def _new_seq(self) -> int:
         self._seq = (self._seq + 1) & 0xFFFFFFFF
@@ -221,14 +220,14 @@ class Prober:
         )
         probe.helpers = len(helpers)
         for helper in helpers:
-            nack = helper.versions[1] >= 4
+            nack = helper.versions[1] >= 4  # its highest protocol version; 4 added nacks
             probe.expected_nacks += nack
             request = IndirectPing(probe.seq, target.address, target.port, target.name, nack)
             self._outbox.post(wire.encode(request), helper.endpoint, helper.versions)
             if nack:
                 probe.silent_helpers[helper.endpoint] = wire.encode(request), helper.versions
         probe.ask_again_at = now + self._timings.probe_repeat
-        if target.versions[1] >= 3:
+        if target.versions[1] >= 3:  # protocol version 3 added pings by TCP
             self._stream_ping(target.endpoint, Ping(probe.seq, target.name), probe.deadline)
 
     def _ask_again(self, probe: _Probe, now: float) -> None:

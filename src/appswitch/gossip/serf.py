@@ -1,9 +1,8 @@
-"""Takes part in a HashiCorp Serf cluster: handles Serf's messages, which are the gossip's user messages. No I/O, no
-clock.
+"""Handles the messages of a HashiCorp Serf cluster, which travel as the gossip's user messages. No I/O, no clock.
 
-Each is a type byte and a msgpack map (serf/messages.go of Serf 0.9). A member rebroadcasts new messages, announces its
-join and leave (or Serf would show it as failed), acknowledges queries (`serf reachability`), relays others' responses,
-and obeys `serf keys`. User events are only rebroadcast, because there are no event handlers here.
+Each is a type byte and a msgpack map (serf/messages.go of Serf 0.9); `LTime` is a Lamport time. A member rebroadcasts
+new messages, announces its join and leave (or Serf would show it as failed), acknowledges queries (`serf
+reachability`), relays responses, and obeys `serf keys`. User events are only rebroadcast: there are no handlers here.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ LEAVE, JOIN, PUSH_PULL, USER_EVENT, QUERY, RESPONSE, _, KEY_REQUEST, KEY_RESPONS
 ACK, NO_BROADCAST = 1, 2
 #: The maximum number of installed keys.
 MAX_KEYS = 8
-#: Seconds to remember a message (longer than it circulates), and how many. Beyond that, none is rebroadcast.
+#: Seconds to remember a message (longer than it circulates), and how many to remember. Further ones are rejected.
 _SEEN_TIMEOUT, _MAX_SEEN = 60.0, 4096
 _MAX_LTIME = 1 << 62
 _MAX_FIELD_SIZE = 9 << 10
@@ -68,14 +67,11 @@ Action = Broadcast | Respond | Rekey
 
 
 class SerfProtocol:
-    """One member's side of the Serf protocol. The first of `keys` encrypts; an unencrypted cluster has none.
-
-    Times are seconds of any clock. Methods that read a peer's data raise Rejected if it is invalid.
-    """
+    """One member's side of the Serf protocol. Invalid data from a peer raises Rejected. Times are in seconds."""
 
     def __init__(self, name: str, tags: Mapping[str, str], keys: Sequence[bytes]) -> None:
         self._name, self._tags = name, dict(tags)
-        self.keys = tuple(keys)
+        self.keys = tuple(keys)  # the first encrypts; an unencrypted cluster has none
         self._clock, self._event_clock, self._query_clock = 1, 1, 1  # Lamport clocks
         self._joined_at = 0  # the Lamport time of this member's last join
         self._leaving = False
@@ -84,17 +80,15 @@ class SerfProtocol:
     # Outgoing messages
 
     def join(self) -> Broadcast:
-        """Return the broadcast that announces this member's join."""
         self._joined_at = self._tick()
         return Broadcast(pack(JOIN, LTime=self._joined_at, Node=self._name))
 
     def leave(self) -> Broadcast:
-        """Return the broadcast that announces this member's leave."""
         self._leaving = True
         return Broadcast(pack(LEAVE, LTime=self._tick(), Node=self._name, Prune=False))
 
     def state(self) -> bytes:
-        """Return the user state for a push/pull: the clocks and our own status. Serf's agents spread that of others."""
+        """Return our state for a full exchange: the clocks and our own status. Serf's agents spread that of others."""
         clocks = {"LTime": self._clock, "EventLTime": self._event_clock, "QueryLTime": self._query_clock}
         return pack(PUSH_PULL, **clocks, StatusLTimes={self._name: self._joined_at}, LeftMembers=[], Events=[])
 
@@ -113,7 +107,6 @@ class SerfProtocol:
         return self._refute_leave() if self._name.encode() in left else []
 
     def on_message(self, payload: bytes, now: float) -> list[Action]:
-        """Handle a user message of the gossip."""
         kind = payload[0] if payload else -1
         if kind == RELAY:  # without encryption, anybody could make us send anything to any address
             return [_parse_relay(payload[1:])] if self.keys else []
@@ -155,7 +148,7 @@ class SerfProtocol:
         try:
             querier = (unpack_address(query.address(b"Addr")), query.number(b"Port", 0xFFFF))
         except ValueError:
-            raise malformed("a query from nowhere") from None
+            raise malformed("a query from nowhere") from None  # its sender's address is invalid
         name = query.octets(b"Name", _MAX_FIELD_SIZE).decode(errors="replace")
         common = {"LTime": ltime, "ID": query.number(b"ID", 0xFFFFFFFF), "From": self._name}
         if not all(self._passes_filter(each) for each in query.list(b"Filters")):
@@ -172,7 +165,6 @@ class SerfProtocol:
         return actions
 
     def _passes_filter(self, query_filter: object) -> bool:
-        """Return whether this member matches a query's filter."""
         if not isinstance(query_filter, bytes) or not query_filter:
             return False
         try:
@@ -193,9 +185,9 @@ class SerfProtocol:
             self.keys = change(self.keys, key)
         except _KeyChangeRefused as refusal:
             problem = str(refusal)
-        names = [base64.b64encode(key).decode() for key in self.keys]
-        primary = names[0] if names else ""
-        return pack(KEY_RESPONSE, Result=not problem, Message=problem, Keys=names, PrimaryKey=primary)
+        encoded_keys = [base64.b64encode(key).decode() for key in self.keys]
+        primary = encoded_keys[0] if encoded_keys else ""
+        return pack(KEY_RESPONSE, Result=not problem, Message=problem, Keys=encoded_keys, PrimaryKey=primary)
 
 
 def _matches(pattern: str, value: str) -> bool:
@@ -244,13 +236,13 @@ def _parse_relay(message: bytes) -> Respond:
     items.feed(message)
     try:
         destination = Fields(Fields(items.unpack()).map(b"DestAddr"))
-        to = (unpack_address(destination.address(b"IP")), destination.number(b"Port", 0xFFFF))
+        querier = (unpack_address(destination.address(b"IP")), destination.number(b"Port", 0xFFFF))
     except (msgpack.UnpackException, *MSGPACK_ERRORS) as error:
         raise malformed(f"nothing to be relayed: {error}") from None
     answer = message[items.tell() :]
     if answer[:1] != bytes([RESPONSE]):
-        raise malformed("nothing to be relayed but answers")
-    return Respond(to, answer)
+        raise malformed("nothing to be relayed but answers")  # only a query's response may be relayed
+    return Respond(querier, answer)
 
 
 def _read_state(state: bytes) -> tuple[list[int], list[object]]:
@@ -276,5 +268,4 @@ def _read_state(state: bytes) -> tuple[list[int], list[object]]:
 
 
 def pack(kind: int, **fields: Any) -> bytes:
-    """Encode a Serf message."""
     return bytes([kind]) + bytes(msgpack.packb(fields, use_bin_type=False))

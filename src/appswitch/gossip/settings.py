@@ -14,9 +14,8 @@ class Timings:
 
     #: The time between probes. Each probes one member, in a shuffled round over all of them.
     probe_interval: float = 1.0
-    #: The time without an ack after which indirect probes and TCP are tried. It should exceed the 99th percentile of
-    #: the round trip, and be under half of `probe_interval` so that the helpers' replies arrive in time (memberlist:
-    #: 0.5).
+    #: The time without an ack until indirect probes and TCP are tried (memberlist: 0.5). It should exceed the 99th
+    #: percentile of the round trip, and be under half of `probe_interval` so that indirect replies arrive in time.
     probe_timeout: float = 0.25
     #: The interval for repeating an unanswered ping, for twice `probe_timeout`, so that one lost datagram is harmless.
     probe_repeat: float = 0.05

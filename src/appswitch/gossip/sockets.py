@@ -28,10 +28,7 @@ def check_reachable(address: str) -> None:
 
 
 def open_pair(address: Address, *, freebind: bool = False) -> tuple[socket.socket, socket.socket]:
-    """Return a UDP socket and a listening TCP socket. Port 0 selects one that is free for both. Raises OSError.
-
-    `freebind` allows an address that this host does not have yet.
-    """
+    """Return a UDP and a listening TCP socket; port 0 picks one for both. `freebind` allows an absent address."""
     for _ in range(_MAX_BIND_ATTEMPTS):
         listener = _bind_socket(socket.SOCK_STREAM, address, freebind)
         port = listener.getsockname()[1]

@@ -85,10 +85,7 @@ def _parse_complete(message: bytes, limit: int, members: int, compressed: bool =
 
 
 class _BodyParser:
-    """An incremental parser of a plaintext message: a type byte, msgpack maps, and possibly raw bytes.
-
-    Its generator methods yield whenever they need more input.
-    """
+    """Parses a plaintext message: a type byte, msgpack maps, maybe raw bytes. Its generators yield for more input."""
 
     def __init__(self, limit: int, members: int, compressed: bool = False) -> None:
         self._limit = limit

@@ -1,6 +1,6 @@
 """The gossip's exchanges over TCP: full states (push/pull), digest comparisons, and pings when UDP gets no ack.
 
-This is a part of the pure core. It returns `Stream` effects, and node.py makes the connections.
+It returns `Stream` effects, and node.py makes the connections. A *rival* is another live member with our name.
 """
 
 from __future__ import annotations
@@ -67,10 +67,7 @@ class TcpExchanges:
         return self._stream(to, message, None, now + self._timeout)
 
     def exchange(self, name: str, now: float) -> Stream | None:
-        """Start to synchronize with a member: by comparison if it supports that, else by full states.
-
-        Returns None if the member is unknown.
-        """
+        """Start to sync with a member, by comparison if it can, else by full states. Return None if it is unknown."""
         record = self._roster.records.get(name)
         if record is None:
             return None
@@ -80,10 +77,7 @@ class TcpExchanges:
         return self._start_request(self._sync.compare(record.endpoint), now)
 
     def fetch(self, name: str, wanted: Mapping[str, bytes], now: float) -> Stream | None:
-        """Start to fetch the delegate's state that is newer than the `wanted` versions (at most 256).
-
-        Falls back to full states if the member does not support fetching. Returns None if it is unknown.
-        """
+        """Like `exchange`, but fetch only application state newer than the `wanted` versions (at most 256)."""
         record = self._roster.records.get(name)
         if record is None:
             return None
@@ -163,7 +157,6 @@ class TcpExchanges:
         return isinstance(answer, Ack) and answer.seq == seq != self._last_served_seq
 
     def ping(self, to: Address, ping: Ping, deadline: float) -> Stream:
-        """Start a ping by TCP."""
         return self._stream(to, ping, ping.seq, deadline)
 
     def _stream(self, to: Address, message: Message, pending: int | SyncRequest | None, deadline: float) -> Stream:

@@ -51,10 +51,7 @@ class VersionedState(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class SyncRequest:
-    """A sync that this member started: its next question, and the comparison so far.
-
-    `question` is None if too much differs, and full states must be exchanged instead.
-    """
+    """A sync that this member started. Its next `question` is None if so much differs that full states are needed."""
 
     to: Address
     question: Compare | Swap | Fetch | None
@@ -125,7 +122,6 @@ class Sync:
     # The responder
 
     def answer(self, question: bytes, now: float) -> bytes:
-        """Return the answer to a peer's question."""
         match self._decode(question):
             case Compare(salt, nodes):
                 tree = self._tree(salt)

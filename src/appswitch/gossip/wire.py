@@ -1,5 +1,4 @@
-"""Encodes and decodes memberlist's messages: a type byte, then a body that is usually a msgpack map of Go's field
-names.
+"""Encodes and decodes memberlist's messages: a type byte, then usually a msgpack map of Go's field names.
 
 It is the old msgpack specification, where both text and bytes are "raw". As in Go's decoder, missing fields are zero
 and unknown ones are ignored. Everything from a peer is validated here, once. An `incarnation` is a counter that a

@@ -1,5 +1,4 @@
-"""Issues and verifies the X.509 certificates of a secure cluster. They are valid from 1950 to 9999, so clocks do not
-matter.
+"""Issues and verifies a secure cluster's X.509 certificates. They are valid from 1950 to 9999, so clocks may be off.
 
 A host's certificate binds its name (the common name), its Ed25519 key, its tunnel address, and two URIs: `wireguard:`
 with its tunnel key in hex, and `token:` with the id of the token that admitted it.
@@ -37,7 +36,7 @@ class CertificateRequest(NamedTuple):
 
 
 class CertifiedHost(NamedTuple):
-    """A verified host certificate. `serial` exceeds all that the issuing admin knew. `token` is "" if it used none."""
+    """A verified host certificate. `serial` exceeds all earlier ones that its issuer knew. `token` is an id or ""."""
 
     name: str
     key: bytes

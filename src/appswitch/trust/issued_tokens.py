@@ -15,14 +15,11 @@ _NEW_TOKEN_HINT = "create another with `appswitch token` on an admin host"
 
 
 class IssuedToken(NamedTuple):
-    """One issued token. `expires` is in Unix time on the admin, and a `max_uses` of 0 means no limit.
-
-    `hosts` is a glob pattern of the host names that it admits.
-    """
+    """One issued token. `hosts` is a glob pattern of the host names that it admits."""
 
     digest: str
-    expires: float
-    max_uses: int
+    expires: float  # Unix time on the admin
+    max_uses: int  # 0 means no limit
     hosts: str
     uses: int = 0
     revoked: bool = False
@@ -39,7 +36,7 @@ class IssuedToken(NamedTuple):
         return False
 
     def state(self, now: float, burned: Container[str]) -> str:
-        """Return "valid", or why the token is not. `burned` has the ids of tokens that removed hosts know."""
+        """Return "valid", or why the token is not. `burned` has the ids of tokens that removed hosts joined with."""
         if self.revoked or self.id in burned:
             return "revoked"
         if now >= self.expires:
@@ -67,10 +64,7 @@ def with_token(
 def admitting_token(
     tokens: Iterable[IssuedToken], secret: bytes, name: str, now: float, burned: Container[str], *, is_retry: bool
 ) -> IssuedToken:
-    """Return the token that admits this host, or raise Untrusted.
-
-    `is_retry` means that the host already has a certificate and repeats a failed join, so a used-up token is accepted.
-    """
+    """Return the token that admits this host, or raise Untrusted. A certified host's retry may use a used-up one."""
     digest = digest_of(secret)
     token = next((token for token in tokens if hmac.compare_digest(token.digest, digest)), None)
     if token is None:

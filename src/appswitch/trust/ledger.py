@@ -48,7 +48,7 @@ class HostEndpoint(NamedTuple):
 class _Entry(NamedTuple):
     """A verified statement. Of two about the same subject, the one with the greater (rank, statement) wins."""
 
-    rank: int
+    rank: int  # minus the serial, the endpoint's number, the stage, or whether an admin signed the removal
     statement: bytes
     value: Any
 
@@ -196,17 +196,14 @@ class Ledger:
 
 
 def certificate_statement(der: bytes) -> bytes:
-    """Return the statement for a certificate."""
     return _CERTIFICATE + der
 
 
 def removal(signer: Signer, key: bytes) -> bytes:
-    """Return the statement that removes the host with this key."""
     return _sign(signer, _REMOVAL, [key])
 
 
 def stage_statement(signer: Signer, stage: int) -> bytes:
-    """Return the statement that advances the cluster to this stage."""
     return _sign(signer, _STAGE, [stage])
 
 

@@ -1,7 +1,4 @@
-"""Ed25519 signatures for a secure cluster.
-
-The signed data starts with its purpose, so that no signature can be reused for another purpose, or for X.509 or TLS.
-"""
+"""Ed25519 signatures. Signed data starts with its purpose, so none can be reused for another, or for X.509 or TLS."""
 
 from __future__ import annotations
 

@@ -1,7 +1,4 @@
-"""Answers the query with which `appswitch app` learns the state of one running copy of an application.
-
-It reports the application's programs on this host, and the services and hosts that have its names in the cluster.
-"""
+"""Reports a running application to `appswitch app`: its local programs, and the services and hosts with its names."""
 
 from __future__ import annotations
 
@@ -22,10 +19,7 @@ _MAX_NAMES = 2000
 
 
 def application(view: View, table: Table, request: GetApp) -> Row:
-    """Describe the local programs that have one of the requested names or the tag `app.file=FILE`.
-
-    The result also lists the services with these names on all hosts, and the hosts that claim each name.
-    """
+    """Describe local programs with a requested name or the tag `app.file=FILE`, and those names' services and hosts."""
     if len(request.names) > _MAX_NAMES or not all(map(str.isascii, request.names)):
         raise malformed(f"`names` must be at most {_MAX_NAMES} ASCII strings")
     vips = {name: vip for name in request.names if (vip := table.vip_of(name)) is not None}

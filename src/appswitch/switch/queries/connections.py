@@ -1,7 +1,7 @@
 """Lists the open connections of this host's programs, for `ps --connections`, `inspect` and `top`.
 
-Each row is an *end*: one side of a connection, as its program sees it. Workers record ends in the `ends-*` files, and
-the kernel generator in BPF maps. The files may be stale, so sock_diag(7) is asked which of their sockets still exist.
+Each row is an *end*: one side of a connection, as its program sees it. Ends are recorded in the `ends-*` files or, if
+BPF handles the program's calls, in BPF maps. The files may be stale, so sock_diag(7) tells which sockets still exist.
 """
 
 from __future__ import annotations
@@ -59,7 +59,7 @@ def _live_cookies(view: View, kind: int) -> set[int]:
     """Return the cookies (SO_COOKIE) of the existing sockets that may belong to an end of this kind."""
     cookies: set[int] = set()
     for entry in view.entries:
-        if entry.container and kind in (INGRESS, EGRESS):
+        if entry.container and kind in (INGRESS, EGRESS):  # look in the container engine's network namespace too
             with other_namespace.of_socket(entry.fds["engine"][0]), sock_diag.open_socket() as netlink:
                 cookies |= sock_diag.tcp_cookies(netlink)
     if kind == UNIX or kind in HOST_NETWORK_KINDS:

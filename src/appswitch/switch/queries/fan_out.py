@@ -27,7 +27,7 @@ def gather(
     """
     on_result("", run_local(query_for("")))
     hosts = other_hosts.names(table) if query_for("").all_hosts else []
-    messages = {host: (query_for(host) | ClusterQuery(part=True)).message() for host in hosts}
+    messages = {host: (query_for(host) | ClusterQuery(part=True)).message() for host in hosts}  # part: answer locally
     replies = other_hosts.ask(view.run_dir, view.caller_uid, messages)
     for host, result in replies["answers"].items():
         try:

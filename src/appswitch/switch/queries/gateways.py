@@ -61,7 +61,6 @@ class GatewayListing:
         return rows
 
     def _row_for_gateway(self, gateway: Gateway, requested: Publication, service: Service) -> Row:
-        """Return the row for one publication on one gateway."""
         problem = publication.refusal_reason(requested, gateway, self._port_holders[gateway.host])
         problem = problem or gateway.problems.get(requested.port.name)
         opened = list(filter(requested.port.opens_at, gateway.addresses))

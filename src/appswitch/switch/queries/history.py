@@ -43,7 +43,6 @@ _DEFAULTS = {"dns_name": None}
 
 
 def flows(view: View, table: Table, query: ListFlows) -> Row:
-    """Return the flows that match the query, with a cursor and warnings."""
     client, service, verdicts = query.client, query.service, query.verdicts or VERDICTS
     layouts = tuple({flow_files.ALLOWED_RING if verdict == ALLOWED else flow_files.OTHERS_RING for verdict in verdicts})
     looked_up = dns_names.read(view.run_dir.table)
@@ -72,7 +71,6 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
 
 
 def events(view: View, table: Table, query: ListEvents) -> Row:
-    """Return the events that match the query, with a cursor and warnings."""
     name, kinds = query.name, query.kinds or KINDS
 
     def select(fields: Sequence[Any]) -> Row | None:
@@ -89,9 +87,7 @@ def events(view: View, table: Table, query: ListEvents) -> Row:
 def _local_result(
     listing: str, readings: list[Reading], select: Callable[[Any], Row | None], request: HistoryQuery
 ) -> Row:
-    """Build this host's result: the newest records within the query's limits. `select` makes a row or filters it
-    out.
-    """
+    """Build this host's result: the newest records within the limits. `select` makes a row, or None to skip it."""
     now, boot, limit = clock.now(), clock.boot(), _limit(request)
     earliest = 0 if request.seconds is None else now - request.seconds * 1e9
     matching = []

@@ -1,7 +1,4 @@
-"""Builds the answer to `appswitch inspect`: everything that the switch knows about one service, program or instance.
-
-`queries.inspect` calls `select` to find the target, and `compose` to combine its rows from the other listings.
-"""
+"""Builds the answer to `appswitch inspect`: `select` finds the target, and `compose` combines its listings' rows."""
 
 from __future__ import annotations
 
@@ -38,7 +35,7 @@ def select(
         if rows:
             return [entry for entry in entries if entry.number in programs], rows
     vip = name = None
-    application, part = app_tags.split(text.lower())
+    application, part = app_tags.split(text.lower())  # in `shop/api`, the program `api` is a part of `shop`
     try:
         vip = pack(text)
     except ValueError:
@@ -64,9 +61,7 @@ def select(
 def compose(
     entries: list[ProgramEntry], programs: list[Row], services: list[Row], connections: list[Row], denials: list[Row]
 ) -> Row:
-    """Return the inspection of the selected programs and services, with the connections and denials that involve
-    them.
-    """
+    """Return the document for the selected programs and services, with their connections and denials."""
     first: Row = programs[0] if programs else services[0]
     numbers = {entry.number for entry in entries}
     name, vip = first["name"], first["vip"]

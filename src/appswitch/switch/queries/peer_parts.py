@@ -17,10 +17,7 @@ from appswitch.table.store import Table
 
 
 def with_peer_parts(view: View, table: Table, ends: list[Row]) -> list[Row]:
-    """Add `peer_part` to each end: `shop/api`, or None if the peer is not a part or cannot be identified.
-
-    It is the owner of the opposite end if that is on this host, else the only part that listens at the peer's port.
-    """
+    """Add `peer_part`: the part with the opposite end if that is local, else the port's only listener, else None."""
     identities = {entry.number: entry.identity for entry in view.entries}
 
     @cache

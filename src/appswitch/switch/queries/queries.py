@@ -1,7 +1,7 @@
 """Builds the JSON answers to `status`, `ps`, `services`, `members`, `denials`, `inspect` and `resolve`.
 
-The supervisor's handlers call these functions in a separate process. switch/api/documents.py describes the results.
-Timestamps are ISO 8601 in UTC, durations are in seconds, and addresses are text.
+switch/api/documents.py explains each key. Times are ISO 8601 in UTC, and durations in seconds. *Unserved* programs have
+outlived their switch. *Fenced* ones stalled a worker (a process that answers their calls), and now have their own.
 """
 
 from __future__ import annotations
@@ -89,7 +89,6 @@ def status(view: View, table: Table) -> Row:
 
 
 def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
-    """Add up the counters of several processes."""
     total = dict.fromkeys(counters.DESCRIPTIONS, 0)
     for count in counts:
         for name, value in count.items():
@@ -170,7 +169,6 @@ def inspect(view: View, table: Table, request: Inspect) -> Row:
 
 
 def members(view: View, table: Table) -> list[Row]:
-    """Return a row for each member of the cluster."""
     records = table.members()
     if not records:
         return []
@@ -270,7 +268,6 @@ def _live_pid(entry: ProgramEntry) -> int:
 
 
 def denials(_: View, table: Table) -> list[Row]:
-    """Return a row for each recorded denial by the policy."""
     return [
         {
             "time": iso(row["time"]),

@@ -1,7 +1,4 @@
-"""Answers `appswitch resolve`: predicts what a client's connect() to a name or address would do, and why.
-
-It calls the same routing functions as a worker does for a real connect(), so the two cannot disagree.
-"""
+"""Answers `appswitch resolve`: predicts what a connect() would do and why, with the routing code of a real one."""
 
 from __future__ import annotations
 
@@ -47,10 +44,7 @@ _REASONS = {
 
 
 def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> Row:
-    """Return the decision for each port of the target. `live` are this host's services that still listen.
-
-    Raises SwitchError if the name is unknown or the request is invalid.
-    """
+    """Return the decision for each port of the target, or raise SwitchError. `live` are the open local services."""
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
     client, entry = _find_client(view.entries, wanted, request)
     name, vip, port = _parse_target(table, view.entries, request.target, client, entry)
@@ -215,10 +209,7 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
 
 
 def _is_killed_by_sigpipe(client: ProgramEntry | None) -> bool:
-    """Return whether SIGPIPE would kill the client's first process.
-
-    Such a client gets a Unix socket pair only if it asks for one (trap/sigpipe.py).
-    """
+    """Return whether SIGPIPE would kill the client, which then gets a Unix pair only on request (trap/sigpipe.py)."""
     try:
         return client is not None and dispositions(client.pid).are_default(signal.SIGPIPE)
     except OSError:

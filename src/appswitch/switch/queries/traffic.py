@@ -36,7 +36,7 @@ _Sums = dict[str, defaultdict[tuple[str | None, ...], TrafficLoad]]
 
 def traffic(view: View, table: Table, request: GetTraffic) -> Row:
     """Return the load of each link and service, summed over the queried hosts."""
-    if request.part:
+    if request.part:  # another host is asking, and does the summing
         return _local_result(view, table, request)
     sums: _Sums = {group: defaultdict(TrafficLoad) for group in _GROUP_KEYS}
 
@@ -101,10 +101,7 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
 
 
 def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, TrafficLoad]]:
-    """Yield the load of each distinct flow in the last `seconds`.
-
-    If the ring buffer covers less time than that, the rates are computed over the time that it covers.
-    """
+    """Yield each distinct flow's load over the last `seconds`, or over the time that the ring buffer covers if less."""
     earliest = now - seconds * 1e9
     if reading.lost and reading.records and reading.records[0][0] > earliest:
         seconds = max(1, max(now, reading.records[-1][0]) - reading.records[0][0]) / 1e9

@@ -22,31 +22,26 @@ _DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The supervisor's state when the query arrived.
-
-    `entries` are this host's programs, `processes` the role and pid of each process of the switch, and `started` its
-    start by the monotonic clock. `network` is the range of virtual IPs. `missing` has the features that the kernel
-    lacks.
-    """
+    """The supervisor's state when the query arrived."""
 
     run_dir: RunDir
-    started: float
-    processes: list[tuple[str, int]]
+    started: float  # by the monotonic clock
+    processes: list[tuple[str, int]]  # the role and pid of each process of the switch
     restarts: int
     workers: int
-    entries: list[ProgramEntry]
+    entries: list[ProgramEntry]  # this host's programs
     cluster: dict[str, Any] | None = None
-    network: ipaddress.IPv4Network = _DEFAULT_NETWORK
-    missing: tuple[tuple[str, str], ...] = ()
+    network: ipaddress.IPv4Network = _DEFAULT_NETWORK  # the range of virtual IPs
+    missing: tuple[tuple[str, str], ...] = ()  # the features that the kernel lacks
     #: The uid of the user who sent the query.
     caller_uid: int = -1
     #: Problems that only the supervisor knows about.
     problems: tuple[str, ...] = ()
-    #: The last programs that `appswitch stop` was applied to. Their runner must not restart them.
+    #: The last programs that `appswitch stop` was applied to. `appswitch app` must not restart them.
     stopped: tuple[int, ...] = ()
-    #: The number of programs that the compiled launcher has started.
+    #: The number of programs that the launcher, the C version of `appswitch run`, has started.
     launched: int = 0
-    #: The last programs that were killed because their tracer died.
+    #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
 
     @property

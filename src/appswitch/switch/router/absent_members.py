@@ -24,10 +24,7 @@ class AbsentMembers:
         self._records, self._absent = records, list(saved)
 
     def as_failed(self, known: Sequence[Member], departed: Container[str]) -> list[Member]:
-        """Return the absent members, marked as failed, after dropping those that gossip now has in `known`.
-
-        `departed` are the hosts that others saw leave. They are included only if they are reported to be on standby.
-        """
+        """Return the absent members not in `known`, as failed. Those in `departed` (left) count only on standby."""
         if not self._absent:
             return []
         # A host that was renamed is recognized by its address.

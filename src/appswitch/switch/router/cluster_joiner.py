@@ -1,7 +1,6 @@
-"""Joins the cluster through its seeds, the addresses of known members, and retries the seeds that did not answer.
+"""Joins the cluster through its seeds, the addresses of known members, at startup and for `appswitch join`.
 
-The router uses it at startup and for `appswitch join`. A join is complete only when the cluster's policy is in force on
-this host (`policy_gate`).
+A join is complete only when the cluster's policy is in force on this host, which the *gate* (policy_gate.py) awaits.
 """
 
 from __future__ import annotations
@@ -45,10 +44,7 @@ class ClusterJoiner:
         return bool(self.seeds) and not self._members.others()
 
     async def join(self, seeds: list[Address], *, rejoin: bool) -> None:
-        """Join through any seed, and wait for the policy. Raises JoinError on failure.
-
-        With `rejoin`, unreachable seeds are not an error: they are retried in the background.
-        """
+        """Join and await the policy, or raise JoinError. With `rejoin`, retry silent seeds in the background."""
         started_at = asyncio.get_running_loop().time()
         if self.tunnel:
             seeds = self.tunnel.seeds()

@@ -1,7 +1,8 @@
-"""Applies the cluster's key ring, the shared secrets that protect traffic between hosts, on this host.
+"""Applies the cluster's key ring, the shared secrets that encrypt ("seal") packets between hosts, on this host.
 
-Gossip uses a new ring immediately. The supervisor saves it, passes it to the workers, and then confirms it. Only after
-that does this host announce the ring to the others.
+Gossip uses a new ring immediately. The supervisor (the parent process) saves it, passes it to the other processes, and
+confirms it. Only then does this host announce the ring to the others. A key may seal only a limited number of packets.
+The count so far is its *wear*, which the supervisor saves too; `KeyRenewal` replaces a key before the limit.
 """
 
 from __future__ import annotations
@@ -31,10 +32,7 @@ log = logging.getLogger("appswitch.router")
 
 
 class ClusterKeys:
-    """Connects `KeyChanges` and `KeyRenewal` to gossip, replication and the supervisor.
-
-    `send` sends to the supervisor. `is_isolated` returns whether this host knows of other members but reaches none.
-    """
+    """Connects `KeyChanges` and `KeyRenewal` to gossip, to replication and, through `send`, to the supervisor."""
 
     def __init__(
         self,

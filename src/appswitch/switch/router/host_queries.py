@@ -37,7 +37,6 @@ class HostQueries:
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     async def open(self, node: Node) -> None:
-        """Start to accept requests from local processes."""
         self._node = node
         self._server = await asyncio.start_unix_server(self._on_query, other_hosts.socket_path(self._run_dir))
 
@@ -68,7 +67,7 @@ class HostQueries:
             async with (
                 asyncio.timeout(other_hosts.ANSWER_TIMEOUT),
                 self._slots,
-                asyncio.timeout(other_hosts.FIRST_RESPONSE_TIMEOUT) as greeting,
+                asyncio.timeout(other_hosts.FIRST_RESPONSE_TIMEOUT) as greeting,  # cancelled once connected
             ):
                 address = member.address, member.port
                 return wire.decode(await self._node.queries.ask(address, payload, lambda: greeting.reschedule(None)))

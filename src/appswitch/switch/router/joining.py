@@ -1,7 +1,4 @@
-"""Joins and rejoins the gossip cluster, and turns failures into error messages that tell the user what to do.
-
-A *seed* is the address of a member to contact. `cluster_joiner` decides when to call these functions.
-"""
+"""Joins and rejoins the gossip cluster through *seeds* (members' addresses), and explains failures to the user."""
 
 from __future__ import annotations
 
@@ -35,10 +32,7 @@ class Unreachable(JoinError):
 
 
 async def join(node: Node, seeds: list[tuple[str, int]], name: str, timeout: float = JOIN_TIMEOUT) -> bool:
-    """Join the cluster through any of the seeds, as the host `name`. Raises JoinError on failure.
-
-    Return False if this host is itself the only seed.
-    """
+    """Join through any seed as the host `name`, or raise JoinError. Return False if this host is the only seed."""
     own_address = (node.local.address, node.local.port)
     others = [seed for seed in seeds if seed != own_address]
     if not others:

@@ -41,7 +41,6 @@ class KeyChanges:
         self._changed = asyncio.Event()
 
     def merge_ring(self, ring: Ring) -> None:
-        """Merge the ring of another host into ours."""
         self._set(self.ring.merge(ring))
         self.recheck()
 

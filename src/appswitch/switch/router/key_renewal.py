@@ -60,7 +60,6 @@ class KeyRenewal:
             await asyncio.sleep(_POLL_INTERVAL)
 
     def merge_count(self, key: str, count: int) -> None:
-        """Merge another host's packet count for a key."""
         if self._key_changes.ring.has(key):
             self._usage.merge(key, count)
 

@@ -47,8 +47,8 @@ class Members:
 
     def all(self) -> list[Member]:
         """Return the members that gossip knows and, marked as failed, those not found since the start."""
-        known = self.node.members()
-        return known + self._missing(known) if self.lists_absent else known
+        gossiped = self.node.members()
+        return gossiped + self._missing(gossiped) if self.lists_absent else gossiped
 
     def others(self) -> list[Member]:
         """Return the other members that are alive."""
@@ -66,14 +66,14 @@ class Members:
     def write(self, foreign: Iterable[Member]) -> None:
         """Update the table and the saved addresses. `foreign` are the members of a Serf cluster."""
         self.listing.write(self.all(), self._mirror, foreign)
-        live, known = self.addresses()[:_MAX_SAVED_ADDRESSES], self.node.members()
+        live, gossiped = self.addresses()[:_MAX_SAVED_ADDRESSES], self.node.members()
         standby = {
             member.name
-            for member in known
+            for member in gossiped
             if member.state == MemberState.LEFT and self._mirror.last_seen(member.name).standby
         }
         self.absent.report_standby(standby - {self._own_name})
-        peers = absent_members.to_save(known + self._missing(known), self._own_name, standby)
+        peers = absent_members.to_save(gossiped + self._missing(gossiped), self._own_name, standby)
         if (live and set(live) != set(self._saved_addresses)) or peers != self._saved_peers:
             self._saved_addresses, self._saved_peers = live, peers
             self._save(messages.MembersChanged(live, peers))

@@ -1,7 +1,6 @@
-"""Checks other hosts' rows again whenever the policy's `[[owner]]` entries change.
+"""Rechecks other hosts' rows in the service table whenever the policy's `[[owner]]` entries change.
 
-These entries reserve names and addresses for certain users and hosts. The mirror (cluster/mirror.py), which writes
-other hosts' rows into the service table, leaves out the rows that violate them.
+These reserve names and addresses for certain users and hosts. cluster/mirror.py omits the rows that violate them.
 """
 
 from __future__ import annotations

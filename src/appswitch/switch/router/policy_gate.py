@@ -28,7 +28,7 @@ SYNC_TIMEOUT = 16.0
 #: Seconds that `up` waits for a first answer from the remembered members.
 CONTACT_TIMEOUT = 2.0
 _RETRY_INTERVAL = 1.0
-#: The kinds of records that pass a closed gate.
+#: The kinds of records (small replicated values) that pass a closed gate. A HEAD names a host's policy version.
 _UNGATED_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
 
 

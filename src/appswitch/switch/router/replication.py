@@ -67,7 +67,7 @@ class Replication:
         self._first_epoch = 0
 
     def begin(self) -> None:
-        """Read this host's rows, and prepare the first broadcasts."""
+        """Read this host's rows, and prepare the first broadcasts of this epoch (this run of the update numbers)."""
         self._first_broadcasts, self._first_epoch = self._mirror.publish_all(), self._mirror.replica.epoch
 
     def announce(self) -> None:
@@ -143,7 +143,7 @@ class Replication:
         self._mirror.retry()
         self._write()
 
-    # The gossip node's delegate interface
+    # The gossip node's callbacks, documented in `gossip.node.Delegate` and `gossip.sync.VersionedState`
 
     def user_message(self, payload: bytes) -> None:
         try:

@@ -66,7 +66,7 @@ _RESTART_DELAY = 0.3
 
 
 class Router:
-    """Connects gossip, replication, keys and trust. Everything runs in one asyncio loop."""
+    """Connects gossip, replication, keys and trust. `options.memory` is the path of the saved membership."""
 
     def __init__(self, control: socket.socket, run_dir: str, counters: Counters, options: messages.StartRouter) -> None:
         self._counters, self._options = counters, options
@@ -132,7 +132,7 @@ class Router:
         await asyncio.gather(
             *(gossip.leave(_LEAVE_TIMEOUT) for gossip in (self._members.node, self._serf) if gossip is not None)
         )
-        if self._trust.member is not None and not os.path.lexists(self._options.memory):
+        if self._trust.member is not None and not os.path.lexists(self._options.memory):  # it has left for good
             await self._trust.member.leave()
 
     async def _start_gossip(self, host_queries: HostQueries) -> None:

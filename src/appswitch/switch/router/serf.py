@@ -48,10 +48,7 @@ _COUNTERS = {
 
 
 class SerfMember:
-    """The Serf gossip node and its delegate. `on_keys_changed` is called when `serf keys` has changed the keys.
-
-    `on_member_change` is called with the name of a member that joined, left or failed.
-    """
+    """The Serf gossip node and its callbacks. `on_member_change` gets the name of one that joined, left or failed."""
 
     def __init__(
         self,
@@ -113,19 +110,15 @@ class SerfMember:
         return self._node.members()
 
     async def move(self, address: str) -> None:
-        """Advertise a new address for this host."""
         await self._node.move(address)
 
     async def keep_joined(self, hosts: Callable[[], list[Address]]) -> None:
-        """Keep trying to join each configured agent once, and one of the AppSwitch hosts that `hosts` returns.
-
-        After that, gossip maintains the membership.
-        """
+        """Keep trying to join each configured agent once, and one AppSwitch host of `hosts`. Gossip does the rest."""
         while True:
             host_addresses = hosts()
-            known = {(member.address, member.port) for member in self.members() if member.reachable}
-            wanted = [seed for seed in self._settings.seeds if seed not in self._reached | known]
-            if known.isdisjoint(host_addresses):
+            live_addresses = {(member.address, member.port) for member in self.members() if member.reachable}
+            wanted = [seed for seed in self._settings.seeds if seed not in self._reached | live_addresses]
+            if live_addresses.isdisjoint(host_addresses):
                 wanted += random.sample(host_addresses, min(_MAX_SEED_HOSTS, len(host_addresses)))
             joined = [await self._join(seed) for seed in dict.fromkeys(wanted)]
             if any(joined):
@@ -155,7 +148,7 @@ class SerfMember:
         self._last_error = message
         return False
 
-    # The gossip node's delegate interface
+    # The gossip node's callbacks, documented in `gossip.node.Delegate`
 
     def user_message(self, payload: bytes) -> None:
         self._count("serf_messages", 1)

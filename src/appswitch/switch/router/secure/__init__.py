@@ -1,8 +1,6 @@
-"""The router's support for a secure cluster, whose hosts have certificates and a WireGuard mesh
-(docs/secure-cluster.md).
+"""The router's support for a secure cluster, whose hosts have certificates and WireGuard (docs/secure-cluster.md).
 
 An *admin* host has the key of the certificate authority. The *ledger* is the set of signed statements that say who is a
 member, and at which address. `trust` obtains this host's certificate (`enrollment`, `identity`). `member` then serves
-TLS (`tls`), synchronizes the ledger (`exchange`), and configures WireGuard from it (`mesh`). `commands` and `status`
-answer the CLI.
+TLS (`tls`), syncs the ledger (`exchange`) and configures WireGuard (`mesh`). `commands` and `status` answer the CLI.
 """

@@ -38,10 +38,7 @@ class Commands:
         self._label, self._directory = label, directory
 
     async def answer(self, request: ManageTrust, own_address: Address, unenrolled: list[str]) -> object:
-        """Perform the request and return its result.
-
-        `own_address` is this host's address outside the tunnel. `unenrolled` names the members without a certificate.
-        """
+        """Perform the request. `own_address` is outside the tunnel; `unenrolled` members have no certificate."""
         match request.action:
             case "token":
                 return self._create_token(own_address, request.ttl, request.uses, request.hosts)
@@ -141,11 +138,7 @@ class Commands:
         await self._member.announce()
 
     async def _check(self, unenrolled: list[str]) -> dict[str, Any]:
-        """Check whether all members are ready for `trust enforce`.
-
-        `obstacles` lists what keeps hosts from using the tunnel. `moved` means that no host contacts another outside
-        it.
-        """
+        """Return the `obstacles` to `trust enforce`, and whether all hosts have `moved` traffic into the tunnel."""
         self._identity.require_admin("enforce trust")
 
         async def ask(host: CertifiedHost) -> tls.Message:
@@ -171,7 +164,6 @@ class Commands:
         }
 
     async def _advance(self, stage: int) -> None:
-        """Advance the conversion to a secure cluster to `stage`."""
         if stage not in (ENCRYPTING, ENFORCED):
             raise malformed("`stage` is unknown")
         statement = ledger.stage_statement(self._identity.require_admin("enforce trust"), stage)

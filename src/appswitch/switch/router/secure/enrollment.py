@@ -87,7 +87,7 @@ def admit(identity: HostCredentials, message: tls.Message, ring: Ring, live_name
         case _:
             raise Untrusted("the cluster admits hosts only by a token: create one with `appswitch token`")
     if existing is not None:
-        if not ledger.is_member(existing.key) or existing[:3] != request:
+        if not ledger.is_member(existing.key) or existing[:3] != request:  # the name and both keys
             raise Untrusted(
                 f"this host was certified as {existing.name} before: run `appswitch leave`, then join again"
             )

@@ -46,10 +46,7 @@ class LedgerSync:
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     async def sync_all(self, new_statements: Sequence[bytes] = (), reached: set[str] | None = None) -> dict[str, str]:
-        """Sync with all members, and return an error for each that has not confirmed, by name.
-
-        The names of the other members are added to `reached` as they confirm.
-        """
+        """Sync with all members. Add the names that confirm to `reached`, and return an error for each other one."""
 
         async def sync_host(host: CertifiedHost) -> tuple[str, str | None]:
             problem = await self.sync_with(host, new_statements)

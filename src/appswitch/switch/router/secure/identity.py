@@ -20,10 +20,7 @@ from appswitch.trust.signing import Signer, Untrusted
 
 
 class HostCredentials:
-    """The credentials of a host that has a certificate. Raises SwitchError if `stored` has none or is inconsistent.
-
-    `membership_path` is the file that records the cluster. The trust file is next to it.
-    """
+    """A certified host's credentials, kept beside `membership_path`. Raises SwitchError if `stored` is invalid."""
 
     def __init__(self, membership_path: str, stored: TrustState) -> None:
         self._membership_path, self._stored = membership_path, stored

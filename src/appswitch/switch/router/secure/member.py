@@ -90,10 +90,7 @@ class SecureMember:
         self.problems: dict[str, str] = {}
 
     async def open(self, wildcard: str, *, wait: bool) -> None:
-        """Start the tunnel and the TLS server, and announce this host's endpoint. Raises SwitchError on failure.
-
-        With `wait`, also wait briefly for the members' answers.
-        """
+        """Start the tunnel and TLS, or raise SwitchError. Announce our endpoint; `wait` briefly awaits answers."""
         port, family = tunnel.port_beside(self._gossip_port), socket.AF_INET6 if ":" in wildcard else socket.AF_INET
         try:
             listener = socket.create_server((wildcard, port), family=family, backlog=tls.MAX_CONNECTIONS)
@@ -311,7 +308,6 @@ class SecureMember:
                 )
 
     async def _serve(self, link: tls.TlsConnection) -> None:
-        """Handle one incoming TLS connection."""
         message = await link.receive()
         if message.get("op") == "enroll":
             enrollment.admit(self.identity, message, self._router.ring, self._router.live_names())

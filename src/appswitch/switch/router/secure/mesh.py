@@ -88,16 +88,12 @@ class Mesh:
         return [] if previous is None else [peer.address for peer in changed if peer.endpoint]
 
     def _peer(self, host: CertifiedHost) -> tuple[WireGuardPeer, bytes]:
-        """Return a member's WireGuard configuration and session."""
         announced = self._identity.ledger.endpoint(host.key)
         endpoint = (announced.address, announced.port) if announced else None
         return WireGuardPeer(host.tunnel_key, host.address, endpoint), announced.session if announced else b""
 
     async def probe(self, address: str) -> bool:
-        """Return whether the tunnel to `address` works. This also starts a handshake.
-
-        The probe connects to a closed port, so a refusal proves that packets pass in both directions.
-        """
+        """Return whether the tunnel to `address` works, starting a handshake. Even a refused connection proves it."""
         is_up, started_at = True, time.monotonic()
         try:
             async with asyncio.timeout(PROBE_TIMEOUT):
@@ -107,8 +103,6 @@ class Mesh:
             pass
         except OSError:
             is_up = False
-        if started_at >= self._probed_at.get(
-            address, 0.0
-        ):  # the timeout of an older probe must not override a newer result
+        if started_at >= self._probed_at.get(address, 0.0):  # a late timeout must not hide a newer result
             self.states[address], self._probed_at[address] = UP if is_up else DOWN, started_at
         return is_up

@@ -1,7 +1,4 @@
-"""Builds the answer to `appswitch trust`: how secure the cluster is, and the state of each host's certificate.
-
-It reads the trust file and the service table. The answer contains no secrets.
-"""
+"""Builds the answer to `appswitch trust`, without secrets: how secure the cluster is, and each host's certificate."""
 
 from __future__ import annotations
 
@@ -32,10 +29,10 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
             "clear_connections": None,
             "problems": reports.get("", []),
         }
-    ledger = HostCredentials(membership_path, stored).ledger
+    ledger = HostCredentials(membership_path, stored).ledger  # the signed statements about who is a member
 
     def row(name: str, state: str, key: bytes | None = None) -> dict[str, Any]:
-        is_own = name == cluster["name"]
+        is_own = name == cluster["name"]  # in `reports`, this host is named ""
         member = {} if state == "removed" else members.get(name, {})
         endpoint = ledger.endpoint(key) if key else None
         return {

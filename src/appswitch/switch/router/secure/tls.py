@@ -181,7 +181,6 @@ def _context(side: ssl._SSLMethod) -> ssl.SSLContext:
 
 
 def _load_certificate(context: ssl.SSLContext, der: bytes, signer: Signer) -> None:
-    """Load the certificate and private key that `context` presents."""
     with open(os.memfd_create("certificate"), "wb", buffering=0) as file:  # `ssl` reads keys only from files
         file.write(certificates.pem(der) + signer.pem())
         context.load_cert_chain(f"/proc/self/fd/{file.fileno()}")

@@ -69,16 +69,13 @@ class Trust:
         return removal_message(self.member.identity) if self.member and not self.member.identity.is_member else None
 
     async def obtain(self, *, starting: bool) -> Ring | None:
-        """Load or request this host's certificate, if it should have one. Raises SwitchError on failure.
-
-        Return the cluster's key ring if an admin has sent it.
-        """
+        """Load or request any certificate that this host needs, or raise SwitchError. Return any key ring received."""
         settings, ring = self._settings, None
         if settings.enrollment == FOUNDER:
             self._identity = HostCredentials.create_authority(self._membership_path, self._host_keys(), settings.name)
             self._identity.ledger.add(ledger.stage_statement(self._identity.require_admin("found"), ledger.ENFORCED))
             self._identity.save()
-        elif settings.enrollment:
+        elif settings.enrollment:  # a join token
             token = token_text.decode(settings.enrollment)
             address, port = token.addresses[0]
             self._identity, ring = await enrollment.enroll(
@@ -150,7 +147,7 @@ class Trust:
         offers = []
         for host, _, value in self._table.records.of_kind(AUTHORITY):
             match value:
-                case [bytes(pin), str(address), int(port), *_] if host and 0 < port < 1 << 16:
+                case [bytes(pin), str(address), int(port), *_] if host and 0 < port < 1 << 16:  # "" is this host
                     offers.append((host, pin, (address, port)))
         return offers
 
