@@ -133,11 +133,7 @@ def decide(
 
 @dataclass(frozen=True, slots=True)
 class _LocalAnswer:
-    """A local answer: the response code, the records as (type, value), and the zone whose SOA goes with an empty
-    answer.
-
-    `additional` has the addresses of the records' target.
-    """
+    """`records` are (type, value), `zone` gives an empty answer's SOA, and `additional` has an SRV target's IPs."""
 
     rcode: int
     records: Sequence[tuple[int, Any]]
@@ -189,18 +185,20 @@ def _look_up_name(
     name = _dotted_name(labels)
     if name is None:
         return None
-    known = directory.addresses(name)
-    if known is not None:
-        return _existing_name(query, _addresses(known), zone or labels)
-    protocol = next(
+    addresses_of_name = directory.addresses(name)
+    if addresses_of_name is not None:
+        return _existing_name(query, _addresses(addresses_of_name), zone or labels)
+    protocol_index = next(
         (index for index in (0, 1) if index < len(labels) - 1 and labels[index].lower() in _PROTOCOLS), None
     )
-    if protocol is not None:
-        owner = labels[protocol + 1 :]
-        known = directory.addresses(name.split(".", protocol + 1)[-1])
-        if known is not None:
-            return _look_up_service(query, labels[: protocol + 1], owner, known, directory, domain, zone or owner)
-    base = name if protocol is None else name.split(".", protocol + 1)[-1]
+    if protocol_index is not None:
+        owner = labels[protocol_index + 1 :]
+        addresses_of_name = directory.addresses(name.split(".", protocol_index + 1)[-1])
+        if addresses_of_name is not None:
+            return _look_up_service(
+                query, labels[: protocol_index + 1], owner, addresses_of_name, directory, domain, zone or owner
+            )
+    base = name if protocol_index is None else name.split(".", protocol_index + 1)[-1]
     if isinstance(directory, WithAliases) and base in directory.links:
         return _LocalAnswer(m.NXDOMAIN, (), zone or labels)  # upstream may have an unrelated such name
     # A name that is only a parent of others, as `prod` is of `db.prod`, is unknown too. It does exist (RFC 8020, 2),

@@ -14,7 +14,7 @@ MAX_SIZE = 4 << 20  # total bytes of the messages
 
 
 class Cache:
-    """A cache of limited size that evicts the least recently used answer."""
+    """A least-recently-used cache, limited in entries and in bytes."""
 
     def __init__(self, entries: int = MAX_ENTRIES, size: int = MAX_SIZE) -> None:
         self._max_entries, self._max_size = entries, size

@@ -70,7 +70,6 @@ class Forwarder:
         self._sockets: dict[int, UpstreamAttempt] = {}
 
     def __len__(self) -> int:
-        """Return the number of queries in flight."""
         return len(self._inquiries)
 
     def submit(
@@ -87,7 +86,6 @@ class Forwarder:
         self._apply(effects)
 
     def forget(self, owner: Hashable) -> None:
-        """Cancel the queries of an owner that is gone."""
         self._apply(self._inquiries.forget(owner))
 
     def close(self) -> None:
@@ -143,8 +141,6 @@ def open_socket(loop: EventLoop, send: Send, on_response: OnResponse) -> Upstrea
 
 
 class _Socket:
-    """The socket of one attempt."""
-
     kind: int
 
     def __init__(self, loop: EventLoop, send: Send, on_response: OnResponse) -> None:

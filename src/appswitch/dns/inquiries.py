@@ -122,7 +122,6 @@ class Inquiries:
         self._started_count = 0
 
     def __len__(self) -> int:
-        """Return the number of waiting clients."""
         return self._waiting
 
     def ask(
@@ -189,7 +188,6 @@ class Inquiries:
         return [effect for owner in list(self._owners) for effect in self.forget(owner)]
 
     def forget(self, owner: Hashable) -> list[Effect]:
-        """Cancel the queries of an owner that is gone."""
         effects: list[Effect] = []
         waiting = self._owners.pop(owner, 0)
         if not waiting:
@@ -200,8 +198,6 @@ class Inquiries:
             if not inquiry.clients:
                 effects += self._end(inquiry)
         return effects
-
-    # Internals
 
     def _start_inquiry(
         self, query: m.Query, raw: bytes, key: Hashable, over_tcp: bool, host: ResolvConf, now: float

@@ -27,9 +27,8 @@ def _within(name: str, stem: str) -> bool:
 
 @dataclass(slots=True)
 class QueryGroup:
-    """One program's overlapping queries with the same first label.
-
-    `suffix` is the search domain that the program tries first, with a leading dot; None if that is unknown.
+    """A program's overlapping queries with the same first label. `suffix` is its first search domain (".x"), if
+    known.
     """
 
     suffix: str | None

@@ -38,10 +38,7 @@ class Edns:
 
 @dataclass(frozen=True, slots=True)
 class Query:
-    """A well-formed query with one question.
-
-    `labels` are the question's labels in their original case, without the root. `end` is the offset after the question.
-    """
+    """A query with one question. `labels` keep their case and omit the root; `end` is the offset after the question."""
 
     id: int
     flags: int
@@ -173,10 +170,7 @@ def parse_query(message: bytes) -> Query:
 
 
 def error(message: bytes, rcode: int) -> bytes:
-    """Return an error response with `rcode`, which echoes the question and EDNS if they are readable.
-
-    `message` must contain at least a header.
-    """
+    """Return an error response that echoes the question and EDNS if readable. `message` must have a full header."""
     ident, flags, questions, *_ = HEADER.unpack_from(message)
     question = record = b""
     try:

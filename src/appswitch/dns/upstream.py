@@ -48,11 +48,7 @@ class UpstreamAnswer:
         return bool(self.message[2] & m.TC >> 8)
 
     def for_client(self, query: m.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
-        """Return the response to a client's query `raw`. `age` is the seconds spent in the cache, if it came from
-        there.
-
-        The question gets the client's letter case, and so do the owner names that point to it.
-        """
+        """Return the response to the query `raw`, in its letter case. `age` is the seconds spent in the cache."""
         response = bytearray(self.message)
         response[:2] = raw[:2]
         if response[4:6] == b"\0\1":

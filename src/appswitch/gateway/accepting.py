@@ -39,5 +39,4 @@ def _log_exhaustion(error: OSError) -> None:
 
 
 def log_rejection(reason: HeaderRefused) -> None:
-    """Log that a connection was reset because its header was missing or invalid."""
     log.info("a connection to the gateway was reset: %s", reason)

@@ -1,6 +1,4 @@
-"""State shared by all parts of the gateway process: the service table, event loop, cluster keys and open
-connections.
-"""
+"""State shared by all parts of the gateway process: the service table, event loop, cluster keys and connections."""
 
 from __future__ import annotations
 
@@ -66,9 +64,9 @@ class Context:
         return stop
 
     def still_allows(self, client: bytes, row: Service) -> bool:
-        """Return whether policy still allows an outside client to be connected to the instance `row`.
+        """Return whether policy still allows an outside client at the instance `row`.
 
-        The gateway checks this only for older hosts (`groups_only`). A host that supports policies checks it itself.
+        Only hosts that predate policies (`groups_only`) are checked here. Newer ones check for themselves.
         """
         access = self.table.policy.access()
         server = access.party(row)
@@ -82,10 +80,7 @@ class Context:
 
 
 def outbound_socket(address: str, kind: int, uid: int | None) -> socket.socket:
-    """Create a non-blocking socket for connecting to `address`. Raises OSError on failure.
-
-    If possible, the socket is owned by `uid`, so that the host's firewall rules for that user apply.
-    """
+    """Return a non-blocking socket, owned by `uid` if possible so that its firewall rules apply. Raises OSError."""
     sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind | socket.SOCK_NONBLOCK)
     if uid:
         with suppress(OSError, OverflowError):

@@ -14,16 +14,12 @@ log = logging.getLogger("appswitch.gateway")
 
 
 class Direction:
-    """The connections of one direction. `dialing` counts those that are still connecting, and so not yet spliced.
-
-    `remedy` is advice on how to raise the limit, which is logged when the limit is reached.
-    """
+    """`dialing` counts the connections that are not yet forwarded. `remedy` is the advice logged at the limit."""
 
     def __init__(self, name: str, limits: DirectionLimits, remedy: str, loop: EventLoop, counters: Counters) -> None:
         self._name, self.limits, self._remedy, self._counters = name, limits, remedy, counters
         self.splices = Splices(loop, counters, limits.pipes)
-        #: Connections that wait for a header do not count against the limit, so unauthenticated peers cannot exhaust
-        #: it.
+        #: Connections that await a header are limited separately, so unauthenticated peers cannot crowd out others.
         self.headers = HeaderReader(limits.headers)
         self.dialing = 0
 

@@ -45,10 +45,9 @@ _Address = tuple[str, int]
 
 
 class Egress:
-    """The gateway's egress listener.
+    """The gateway's egress listener. `endpoint` is its address and epoch (a random id that headers must name).
 
-    `endpoint` is where other hosts currently reach it. `on_windows_full` is called when the anti-replay windows are
-    full; it must call `reconcile`, which then opens a new port with a new epoch.
+    `on_windows_full` must call `reconcile`, which replaces full anti-replay windows, the port and the epoch.
     """
 
     def __init__(
@@ -98,7 +97,7 @@ class Egress:
         self._acceptor.start()
 
     def _move_into_tunnel(self, key: str) -> None:
-        """Move the listener to the tunnel address. The old port stays open for a while, so that no connect fails."""
+        """Move the listener to the WireGuard address. The old port stays open a while, so that no connect fails."""
         old_key, old_listener, acceptor, windows = self._key, self._listener, self._acceptor, self._windows
         if not (
             old_listener
@@ -129,7 +128,6 @@ class Egress:
             self._listener.close()
 
     def _admit(self, sock: _socket.socket, host: str, _port: int) -> None:
-        """Start reading the header of a newly accepted connection."""
         parse = partial(self._parse, host)
         self._context.egress.headers.read(
             Inbound(self._context, sock, parse, lambda parsed: self._connect(sock, *parsed), accepting.log_rejection)
@@ -237,9 +235,7 @@ class _OutboundConnect:
         reset(self._client)
 
     def _finish(self, code: int) -> None:
-        """Handle the result of the connect: report the errno `code` to the client, and splice the sockets if it is
-        0.
-        """
+        """Report the connect's errno `code` to the client, and splice the sockets if it is 0."""
         context = self._context
         self._stop_waiting()
         self._on_result(code)

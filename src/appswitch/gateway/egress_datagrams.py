@@ -97,7 +97,6 @@ class EgressDatagrams:
             self._relays.send(conversation.reply_path, payload)
 
     def _touch(self, conversation: _Conversation, payload: bytes) -> None:
-        """Mark the conversation as just used, and count the payload's bytes."""
         conversation.last_used = time.monotonic()
         self._conversations.move_to_end(conversation.key)
         self._context.counters.add("gateway_bytes", len(payload))

@@ -15,11 +15,7 @@ from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
 
 
 class EgressPolicy:
-    """Checks the destination of each egress connection or UDP conversation.
-
-    The gateway process keeps two attributes current: `own_addresses` holds this host's addresses, and `published` holds
-    the (address, port, protocol) of each ingress port that is open here.
-    """
+    """The caller updates `own_addresses`, and `published`: the (address, port, protocol) of each ingress port."""
 
     def __init__(self, context: Context, virtual_range: str) -> None:
         self._context, self._virtual_range = context, Virtual(virtual_range, is_routed)

@@ -1,7 +1,7 @@
 """The gateway's process: it opens the ports that programs publish, and advertises this gateway to the cluster.
 
-It exits immediately when the supervisor closes the control socket. On the handover signal it leaves its ports to the
-next gateway process, and exits once its connections have ended.
+A publication is a program's request for such a port. The process exits immediately when the supervisor closes the
+control socket. On the handover signal it leaves its ports to the next one, and exits once its connections have ended.
 """
 
 from __future__ import annotations
@@ -92,7 +92,7 @@ class GatewayProcess:
                 self._stored.inherited[key] = fds
             case messages.SetNode(node):
                 self._context.hosts.join(node)
-                if self._context.settings.wanted:
+                if self._context.settings.wanted:  # this host is an ingress or egress gateway
                     self._relays.join(self._context.hosts.node)
                 self._stored.send(messages.NodeApplied())
             case messages.StartGateway():
@@ -103,7 +103,7 @@ class GatewayProcess:
         self._reconcile()
 
     def _on_splice(self, _events: int) -> None:
-        """Splice two sockets that a worker sent for a program of this host. The connection counts as egress."""
+        """Forward data between two sockets that a worker sent for a program of this host. This counts as egress."""
         assert self._splice_queue is not None
         try:
             message = codec.receive(self._splice_queue)
@@ -147,7 +147,7 @@ class GatewayProcess:
         self._retry.start(_RETRY_INTERVAL)
         settings, records, own_host = self._context.settings, self._context.table.records, self._context.hosts.node.host
         assigned = addresses.assigned()
-        publishers = [(0, "*"), (os.geteuid(), "*"), *settings.publishers]
+        publishers = [(0, "*"), (os.geteuid(), "*"), *settings.publishers]  # root and our own user may always publish
         offer = Gateway(
             own_host, bool(settings.ingress), publishers, ports.select_addresses(settings.ingress, assigned)
         )
@@ -169,7 +169,7 @@ class GatewayProcess:
     def _owned_publications(self, own_host: str) -> list[Publication]:
         """Return the publications to serve, or none if policy does not let this host be a gateway.
 
-        Only this host's are checked against the policy's owners. The router has checked those of other hosts.
+        Policy may reserve names for owners. Only this host's publications are checked; the router checks the rest.
         """
         policy = self._context.table.policy
         owners = self._owners = policy.owners()

@@ -1,7 +1,7 @@
-"""TCP ingress: passes connections from outside clients to an instance of the published service.
+"""TCP ingress: passes connections from outside clients to an instance (a `row` of the service table) of a service.
 
-An instance on this host receives the client's socket itself. For an instance on another host, the gateway connects to
-that host, sends a header that identifies the client, and splices the two sockets.
+An instance on this host receives the client's socket itself. For one on another host, the gateway connects to that
+host's TCP port `row.real`, sends a header that identifies the client, and forwards (splices) between the two sockets.
 """
 
 from __future__ import annotations
@@ -34,8 +34,6 @@ _INET, _INET6, _STREAM = int(socket.AF_INET), int(socket.AF_INET6), int(socket.S
 
 
 class Ingress:
-    """Admits the TCP clients of all published ports."""
-
     def __init__(self, context: Context) -> None:
         self._context = context
         self._balancers = [ip_network(network) for network in context.settings.balancers]
@@ -68,7 +66,7 @@ def _record_outcome(context: Context, client: bytes, started_at: int, row: Servi
 
 
 class _IngressDialer(Dialer):
-    """Connects one outside client to an instance, and fails over to the next instance if that one is unreachable."""
+    """Connects one client, with failover. `Dialer` calls `_is_eligible`, `_open`, `_is_ready` and `_abort`."""
 
     def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
         super().__init__(context.hosts, rows, LAST_TIMEOUT)
@@ -153,10 +151,10 @@ class _IngressDialer(Dialer):
             self._server = None
 
     def _hand_over(self, row: Service) -> bool:
-        """Pass the client's socket to an instance on this host, through its Unix listener. Raises OSError on failure.
+        """Pass the client's socket and addresses (`note`) over a connection (`carrier`) to a local Unix listener.
 
         Return False if this is the last instance and its queue is full. The caller then connects to the instance's TCP
-        port, where the connection can wait.
+        port, where the connection can wait. Raises OSError on failure.
         """
         try:
             carrier = handoff.open_carrier(row.listener)

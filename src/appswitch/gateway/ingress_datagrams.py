@@ -1,7 +1,7 @@
-"""UDP ingress: forwards datagrams between outside clients and the instances of a published service.
+"""UDP ingress: forwards datagrams between outside clients and the instances (`rows`) of a published service.
 
-The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host, as another relay would.
-Each client's instance is pinned in a file, so that the client keeps it when the gateway process is replaced.
+The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host; an epoch is the random id
+of one run of a relay. Each client's instance is saved (pinned) in a file, so that it survives a gateway restart.
 """
 
 from __future__ import annotations
@@ -80,7 +80,6 @@ class IngressDatagrams:
         self._pins = Pins("state/gateway-pins", 2 * context.settings.connections)
 
     def serve(self, sock: socket.socket, target: Target) -> None:
-        """Start forwarding the datagrams that arrive at a published port's socket."""
         self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, sock, target))
 
     def _on_readable(self, sock: socket.socket, target: Target, _events: int) -> None:
@@ -196,7 +195,6 @@ class IngressDatagrams:
         self._route(conversation)
 
     def cut(self) -> None:
-        """Drop the conversations that policy no longer allows."""
         for conversation in list(self._by_reply_key.values()):
             if not self._context.still_allows(pack(conversation.client[1][0]), conversation.rows[0]):
                 self._forget(conversation)
@@ -228,5 +226,4 @@ def _instance_id(row: Service) -> bytes:
 
 
 def _reply_key(hop: RemotePeer) -> _ReplyKey:
-    """Return the key under which replies from this hop are looked up."""
     return hop.epoch, hop.destination, hop.port, hop.source, hop.source_port

@@ -29,10 +29,7 @@ Admit = Callable[[Target, _socket.socket, str, int], None]
 
 
 class IngressPort:
-    """Switches the bound socket `sock` between listening and refusing, and passes its clients to `admit`.
-
-    A socket inherited from an earlier gateway process may already be listening and have clients in its queue.
-    """
+    """Switches the bound socket `sock` between listening and refusing. An inherited one may already be listening."""
 
     def __init__(self, context: Context, sock: socket.socket, target: Target, admit: Admit) -> None:
         self._sock, self._target = sock, target

@@ -15,10 +15,7 @@ _MIN_PIPES = 4
 
 
 class DirectionLimits(NamedTuple):
-    """The limits of one direction.
-
-    `headers` limits the connections that are waiting for their header, and `queries` the DNS queries in flight.
-    """
+    """One direction's limits. `headers` limits connections that await their header, and `queries` DNS queries."""
 
     connections: int
     pipes: int

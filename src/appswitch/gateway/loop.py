@@ -12,8 +12,6 @@ log = logging.getLogger("appswitch.gateway")
 
 
 class GatewayLoop(EventLoop):
-    """An event loop that logs and counts exceptions from callbacks instead of raising them."""
-
     def __init__(self, counters: Counters) -> None:
         super().__init__()
         self._counters = counters

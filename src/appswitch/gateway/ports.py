@@ -54,7 +54,7 @@ class Ports:
         self._problems: dict[str, str] = {}
 
     def reconcile(self, holders: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
-        """Open exactly the ports in `holders` (see `publication.holders`). Return the error of each that failed."""
+        """Open exactly the ports in `holders` (port name to the requests for it). Return each failure's error."""
         wanted = {f"{name} {ip}": (ip, publications) for name, publications in holders.items() for ip in addresses}
         wanted = {
             key: (ip, publications) for key, (ip, publications) in wanted.items() if publications[0].port.opens_at(ip)

@@ -40,7 +40,7 @@ Pipe = tuple[int, int]
 
 
 class Splices:
-    """A set of spliced socket pairs that share a pool of pipes. `count` is the number of pairs."""
+    """Pairs of sockets between which data is forwarded. They share a pool of pipes; `count` is their number."""
 
     def __init__(self, loop: EventLoop, counters: Counters, pipes: int = MAX_PIPES) -> None:
         self.loop, self.counters = loop, counters
@@ -221,10 +221,7 @@ class _Side:
         self.events = wanted
 
     def _finish(self) -> None:
-        """Close the pair after both streams have ended.
-
-        Unsent data keeps the pair open, because the kernel soon gives up delivering the data of a closed socket.
-        """
+        """Close the pair once its data is sent, because the kernel soon gives up on the data of a closed socket."""
         socks = self.sock, self.other.sock
         if not any(map(tcp_queues.unsent, socks)):
             self.close(reset=False)

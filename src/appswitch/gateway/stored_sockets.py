@@ -1,7 +1,4 @@
-"""Stores copies of the gateway's sockets with the supervisor.
-
-The ports then stay open, and their clients queue, while one gateway process replaces another.
-"""
+"""Stores copies of the gateway's sockets with the supervisor, so that ports stay open while the gateway restarts."""
 
 from __future__ import annotations
 
@@ -14,17 +11,13 @@ from appswitch.channel.codec import Message
 
 
 class StoredSockets:
-    """The gateway's handle on the stored sockets, each under a string key.
-
-    `inherited` holds the descriptors of the previous gateway process that this one has not claimed yet.
-    """
+    """The stored sockets, by key. `inherited` has the previous gateway process's descriptors, until claimed."""
 
     def __init__(self, control: socket.socket) -> None:
         self._control = control
         self.inherited: dict[str, list[int]] = {}
 
     def send(self, message: Message) -> None:
-        """Send a message to the supervisor."""
         with suppress(OSError):  # the supervisor has died; this process is notified separately
             codec.send(self._control, message)
 

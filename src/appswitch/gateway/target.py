@@ -26,28 +26,26 @@ class Target:
         self._balancer = Balancer(context.hosts, context.connections, prefer_local=False)
 
     def set_publications(self, publications: Sequence[Publication]) -> None:
-        """Set the publications that hold this port, and invalidate the caches."""
+        """Set the programs' requests that hold this port, and invalidate the caches."""
         self._publications, self._table_version, self._generation = publications, -1, -1
 
     def is_served(self, *, v4: bool) -> bool:
-        """Return whether any instance accepts new clients of this family. Changes of other services cost little."""
+        """Return whether any instance accepts new clients of this family."""
+        # The generation is a change counter for this virtual IP, so changes of other services cause no reload.
         if self._generation != (generation := self._context.table.generation(self._publications[0].vip)):
             self._refresh()
             self._served_families = {
-                family for family, rows in self._rows.items() if any(r.state in states.OPEN for r in rows)
+                family for family, rows in self._rows.items() if any(row.state in states.OPEN for row in rows)
             }
             self._generation = generation
         return v4 in self._served_families
 
     def instances(self, client: bytes) -> list[Service]:
-        """Return all instances for this client's address family. The list is the same object until the table
-        changes.
-        """
+        """Return the instances for the client's address family: the same list object until the table changes."""
         self._refresh()
         return self._rows[is_v4(client)]
 
     def _refresh(self) -> None:
-        """Reload the instances if the service table has changed."""
         table = self._context.table
         if self._table_version != (version := table.version()):
             first, own_host = self._publications[0], self._context.hosts.node.host
@@ -70,9 +68,7 @@ class Target:
         return Flow(unpack(client), None, name, unpack(first.vip), first.port.inner, first.port.proto)
 
     def order(self, client: bytes) -> list[Service]:
-        """Return the instances that policy allows this client, in the order to try. Record a refusal if none is
-        left.
-        """
+        """Return the instances that the client may use, in the order to try. Record a refusal if there is none."""
         context = self._context
         instances = self.instances(client)
         rows = [row for row in instances if row.state in states.OPEN]

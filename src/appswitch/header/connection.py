@@ -117,10 +117,9 @@ def pattern(
 
 
 def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: Sandbox | None = None) -> Header:
-    """Verify and return the header at the start of `data`, for the instance `row`. Raises HeaderRefused or a subclass.
+    """Verify and return the header at the start of `data`, for the instance `row`. Raises HeaderRefused.
 
-    `windows` are the replay windows of the row's epoch, and the header is recorded in them. `sandbox` is the network
-    sandbox of the row's container, if any.
+    It is recorded in `windows`, the replay windows of the row's epoch. `sandbox` has a container's engine addresses.
     """
     client, client_port, server, server_port, fields = proxy2.decode(data)
     proof = tags = party_value = None

@@ -98,10 +98,7 @@ def party_field(party: Party | None) -> bytes:
 
 
 def verify(data: bytes, ring: KeyRing, incarnation: bytes, windows: Windows) -> Datagram:
-    """Verify and return a datagram for this relay incarnation. Raises HeaderRefused or a subclass.
-
-    `windows` are the replay windows of this incarnation, and the datagram is recorded in them.
-    """
+    """Verify and return a datagram, and record it in this incarnation's replay `windows`. Raises HeaderRefused."""
     if len(data) < HEADER_SIZE:
         raise MalformedHeader("too short for a datagram between hosts")
     version, kind, traffic_class, key_id = _HEAD.unpack_from(data)

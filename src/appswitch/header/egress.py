@@ -29,7 +29,7 @@ class GatewayReply(NamedTuple):
 
 
 def row(gateway: PeerEndpoint, destination: bytes, port: int) -> Service:
-    """Describe a destination as a service instance at the gateway's port, because a header needs an instance."""
+    """Return a stand-in service row, because a header needs one. Only its address, ports and `epoch` matter."""
     return Service(
         destination, port, 0, 0, None, (), ANY, True, "", gateway.address, "", "", 0, 0, 0, epoch=gateway.life
     )

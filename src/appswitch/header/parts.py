@@ -21,7 +21,6 @@ _ALWAYS_FITS = MAX_SIZE - HEADER_SIZE - MAX_TAGS_SIZE - 2 - MAX_PARTY_SIZE
 
 
 def fits_one_packet(whole: Datagram) -> bool:
-    """Return whether the datagram fits into one packet."""
     length = len(whole.payload)
     return (
         length <= _ALWAYS_FITS
@@ -47,10 +46,7 @@ class PartReassembler:
         self._waiting: dict[tuple[bytes, int], tuple[int, Datagram]] = {}
 
     def join(self, part: Datagram) -> Datagram | None:
-        """Add a part. Return the whole datagram if its other half is here, else None.
-
-        If the fields of the two parts do not match, both are dropped.
-        """
+        """Add a part. Return the whole datagram if its other half is here. Halves that do not match are dropped."""
         key = part.sender, part.counter - bool(part.kind & REST)
         timer, other = self._waiting.pop(key, (0, None))
         if other is None:

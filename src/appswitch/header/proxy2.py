@@ -1,5 +1,4 @@
-"""Encodes and decodes the PROXY protocol, version 2, for TCP over IPv4 and IPv6 (haproxy's doc/proxy-protocol.txt,
-2.2).
+"""Encodes and decodes the PROXY protocol, version 2, for TCP (haproxy's doc/proxy-protocol.txt, 2.2).
 
 Addresses have 16 bytes, as in the service table. IPv4 addresses are IPv4-mapped.
 """
@@ -54,10 +53,7 @@ def field(kind: int, value: bytes) -> bytes:
 
 
 def size(data: bytes) -> int:
-    """Return the size of the header at the start of `data`.
-
-    Raises Truncated if more bytes are needed, Missing if there is no header, and MalformedHeader if it is unsupported.
-    """
+    """Return the size of the header at the start of `data`. Raises Truncated, Missing or MalformedHeader."""
     if len(data) < FIXED.size:
         if not SIGNATURE.startswith(data[: len(SIGNATURE)]):
             raise Missing("the stream does not begin with a PROXY header")

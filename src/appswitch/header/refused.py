@@ -50,7 +50,7 @@ class Misdirected(HeaderRefused):
 
 
 class Stale(HeaderRefused):
-    """The header is authentic, but for this listener's earlier epoch: the peer's table is old, or it is a replay."""
+    """It is authentic, but names an earlier epoch (the listener's random id): the peer's table is old, or a replay."""
 
     reason = "stale"
 
