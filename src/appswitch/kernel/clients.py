@@ -1,7 +1,8 @@
-"""Keeps the BPF route map of each program of the kernel generator in step with the service table and policy.
+"""Keeps the BPF route map of each program whose connects the kernel answers in step with the service table and policy.
 
-A connect reads one entry. A changed service replaces its entries one by one; a changed policy or identity replaces the
-whole map atomically. A program whose routes do not fit has no map, and all its connects fail.
+BPF programs on its cgroup (the *hooks*) read one entry for each connect. A changed service replaces its entries one by
+one; a changed policy or identity replaces the whole map atomically. If the routes do not fit, all connects fail.
+A *backend* is a listener that the hooks can connect to directly, because it has a *gate*, a BPF admission filter.
 """
 
 from __future__ import annotations
@@ -38,10 +39,7 @@ log = logging.getLogger("appswitch.compiler")
 
 @dataclass(slots=True)
 class HookedProgram:
-    """A program that uses the hooks, and its route map.
-
-    A change of `inputs` invalidates all of its routes. `written` mirrors the map's entries, by virtual IP.
-    """
+    """A program and its route map. A change of `inputs` invalidates all routes. `written` mirrors the map."""
 
     number: int
     identity: Identity
@@ -79,9 +77,9 @@ class RouteMaps:
         """Update all route maps. `moved` lists the instances whose entry in `backends` changed since the last call."""
         self._backends = backends
         self._sync_programs()
-        # A program that lost its claim still reaches itself.
-        own = [client.identity.vip for client in self.by_number.values()]
-        before, self._generations = self._generations, self._table.address_generations(own)
+        # An address's generation changes whenever its rows do. A program that lost its IP still reaches itself.
+        client_vips = [client.identity.vip for client in self.by_number.values()]
+        before, self._generations = self._generations, self._table.address_generations(client_vips)
         changed = {vip for vip, _ in before.items() ^ self._generations.items()}
         changed |= {self._vips.pop(instance) for instance in moved if instance in self._vips}
         access, instances = self._table.policy.access(), cache(self._instances)
@@ -102,7 +100,6 @@ class RouteMaps:
         self._vips = {instance: vip for instance, vip in self._vips.items() if vip in self._generations}
 
     def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
-        """Return the routing decision for a TCP connect by this program."""
         decision, _ = self._decisions.connect(
             Caller(client.identity, client.egress), destination, port, is_live=self._is_live
         )
@@ -114,7 +111,6 @@ class RouteMaps:
         return row.remote or row.transport != KERNEL_LISTENER or ("", row.instance) in self._backends
 
     def _sync_programs(self) -> None:
-        """Add, update and remove clients to match the programs in the table."""
         records = {number: record for number, record in self._table.programs().items() if _uses_hooks(record)}
         for number in (self._installed | self.by_number.keys()) - records.keys():
             self._remove_map(number, self.by_number.pop(number, None))
@@ -131,7 +127,6 @@ class RouteMaps:
         return rows
 
     def _routes(self, client: HookedProgram, vip: bytes, rows: list[Service]) -> routes.RouteEntries:
-        """Compute the client's routes to one virtual IP."""
         self._heartbeat()
         claimed = self._table.names_of(vip) is not None
         if not (claimed or rows):
@@ -144,8 +139,8 @@ class RouteMaps:
         def decide(destination: bytes, port: int) -> Decision:
             decision = self.decide(client, destination, port)
             if client.has_health_command and is_loopback(destination) and isinstance(decision, Reach):
-                own = [row for row in decision.instances if not row.remote and row.program == client.number]
-                return replace(decision, instances=own or decision.instances)
+                own_instances = [row for row in decision.instances if not row.remote and row.program == client.number]
+                return replace(decision, instances=own_instances or decision.instances)
             return decision
 
         is_remote = not self._table.own_claims(vip)

@@ -1,7 +1,8 @@
-"""The compiler process: it translates the service table and policy into the BPF maps of the kernel generator.
+"""The compiler process: it translates the service table and policy into BPF maps, for `--generator kernel`.
 
-It runs while any program uses that generator. The hooks allow connections only while the compiler renews their lease,
-so that stale maps are not used for long. It revokes the lease when the switch goes down.
+BPF programs (the *hooks*) answer connect() from these maps, and others (*gates*) admit clients to listeners. The hooks
+allow connections only while this process renews their lease, so that stale maps are not used for long. It runs while
+any program needs it, and revokes the lease when the switch goes down.
 """
 
 from __future__ import annotations
@@ -83,7 +84,6 @@ class Compiler:
         self._loop.watch(fd, select.EPOLLIN, lambda _: on_readable())
 
     def _recompile_on(self, watcher: changes.Watcher) -> None:
-        """Recompile whenever this watcher fires."""
 
         def on_change() -> None:
             watcher.clear()
@@ -132,7 +132,7 @@ class Compiler:
             self._probes.recheck(address)
 
     def _compile_soon(self) -> None:
-        """Schedule a run, after a pause as long as the last one, so constant changes use half a core at most."""
+        """Schedule `_compile` after a pause as long as its last run, so constant changes use half a core at most."""
         self._timer.start(self._not_before - time.monotonic())
 
     def _compile(self) -> None:

@@ -1,4 +1,4 @@
-"""Tracks the backends: listeners that the kernel generator's hooks can connect to directly, without a worker.
+"""Tracks the backends: listeners to which our BPF programs (hooks) can redirect a connect(), without a worker.
 
 They are this host's listeners with a gate (a BPF admission filter), and those of hosts whose network path preserves our
 TCP option. Each host lists its gates in cluster records: `[port, id]` under the instance's number, and its probe port
@@ -47,9 +47,13 @@ class BackendDirectory:
     def refresh(self, node: LocalNode) -> set[Instance]:
         """Reload the backends. Return the instances that were added or removed, or have a different gate."""
         gates = self._hooks.gates().items()
-        own = {gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE}
+        local_backends = {
+            gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE
+        }
         crosses_hosts = not self._table.policy.owners()
-        current = {("", instance): backend for instance, backend in own.items()} | self._remote_backends(crosses_hosts)
+        current = {("", instance): backend for instance, backend in local_backends.items()} | self._remote_backends(
+            crosses_hosts
+        )
         for instance, backend in list(current.items()):
             if self._written.get(backend.id) != backend:
                 try:
@@ -58,7 +62,7 @@ class BackendDirectory:
                 except OSError:  # the map is full, so a worker makes these connections
                     del current[instance]
         with suppress(OSError):  # the table is full, so other hosts use the fallback
-            self._publish(own if crosses_hosts else {}, node)
+            self._publish(local_backends if crosses_hosts else {}, node)
         before, self.backends = self.backends, current
         ids = ({instance: backend.id for instance, backend in backends.items()} for backends in (before, current))
         return {instance for instance, _ in next(ids).items() ^ next(ids).items()}

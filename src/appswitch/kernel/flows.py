@@ -24,10 +24,7 @@ _NO_ROUTES = "the program's routes do not fit into the kernel's map"
 
 
 class FlowReader:
-    """Turns the hooks' counters into flow records. `count` adds to one of the switch's counters.
-
-    The hooks report only an errno, so the routing decision is repeated here to find the rule.
-    """
+    """The hooks report only an errno, so routing is repeated here to find the rule. `count` adds to a counter."""
 
     def __init__(self, table: Table, hooks: Hooks, route_maps: RouteMaps, count: Callable[..., object]) -> None:
         self._table, self._hooks, self._route_maps, self._count = table, hooks, route_maps, count
@@ -59,7 +56,7 @@ class FlowReader:
         gate_id: int,
         instance: Instance | None,
     ) -> Flow:
-        """Return the flow record for one entry of the map, and record its denial or audit event."""
+        """Return one map entry's flow, and record any denial or audit. `gate_id` is the chosen listener's, or 0."""
         identity, (destination, port), table = client.identity, target, self._table
         vip = where(identity, destination)[0]
         flow = Flow(identity.label, number, next(iter(table.names_of(vip) or ()), None), unpack(destination), port, TCP)

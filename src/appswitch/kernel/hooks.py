@@ -1,7 +1,7 @@
-"""Loads and attaches the kernel generator's BPF programs (the hooks), and gives access to their maps.
+"""Loads and attaches the BPF programs (*hooks*) that answer socket calls in the kernel, and gives access to their maps.
 
 A switch has one set, which its processes share as a list of file descriptors. A gate is the BPF program on a listener,
-which admits only known clients.
+which admits only known clients. A real port is the host's port behind a program's virtual one.
 """
 
 from __future__ import annotations
@@ -87,10 +87,7 @@ class Hooks:
         self._program_fds = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:
-        """Attach the hooks to the cgroup of the program `number`. Raises OSError on failure.
-
-        `fallback` is a new socket from that cgroup. It becomes the listener for connects that need a worker.
-        """
+        """Hook a program's cgroup. `fallback`, a new socket from it, will listen for connects that need a worker."""
         for name, (_, attach_type) in _PROGRAMS.items():
             if name != "gate":
                 loader.attach(self._program_fds[name], cgroup, attach_type, loader.ALLOW_MULTI)
@@ -105,7 +102,6 @@ class Hooks:
         loader.attach(self._program_fds["sockops"], cgroup, _PROGRAMS["sockops"][1], loader.ALLOW_MULTI)
 
     def state(self, sock: _socket.socket) -> SocketState:
-        """Return the state that the hooks store with a socket."""
         return SocketState.unpack(self.ends.get(U32.pack(sock.fileno())))
 
     def set_state(self, sock: _socket.socket, state: SocketState) -> None:
@@ -155,7 +151,7 @@ class Hooks:
 
 
 def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None) -> None:
-    """Bind without SO_REUSEPORT, which could join another listener. A former listener may still be bound (EINVAL)."""
+    """Bind without SO_REUSEPORT, which could join another listener. EINVAL means that it is still bound from before."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
     with socket.socket(fileno=os.dup(sock.fileno())) as typed:  # a bare socket object does not know its family
         try:

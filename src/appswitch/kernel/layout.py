@@ -22,9 +22,9 @@ MAX_ROUTES = 1 << 17
 FRESH, PREPARING, LISTENER, CLIENT, SERVER = range(5)
 #: The paths that a connection can take.
 NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS = range(6)
-#: The actions of a route.
+#: The actions of a route. REFUSE_UNLESS_NEW leaves ephemeral ports, which may be too new for the map, to a worker.
 BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE, REFUSE_UNLESS_NEW = range(5)
-#: The kinds of gates.
+#: The kinds of gates. A gate is the BPF filter on a listener, which admits only known clients.
 SERVICE_GATE, FALLBACK_GATE, PROBE_GATE = range(3)
 
 U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
@@ -100,7 +100,7 @@ class Gate(NamedTuple):
 
 
 def was_admitted(arrival: bytes | None) -> bool:
-    """Return whether a gate has seen an announced SYN. Its entry in `arrivals` is deleted after the handshake."""
+    """Return whether an `arrivals` entry shows that the gate saw the SYN: it is deleted, or its `seen` is set."""
     return arrival is None or any(arrival[-2:])
 
 
@@ -116,9 +116,6 @@ def range_route(addresses: tuple[bytes, bytes], ports: tuple[int, int], action: 
 
 
 def balanced_route(ids: Sequence[int], bounds: Sequence[int], step: int, *, random: bool, has_others: bool) -> bytes:
-    """Pack a route that balances over the gates `ids`. `bounds` and `step` come from `balance.shares`.
-
-    `has_others` says that a worker could fail over to further instances.
-    """
+    """Pack a route over the gates `ids`, weighted by `balance.shares`. `has_others`: a worker knows further ones."""
     backends = b"".join(map(U64.pack, ids)).ljust(8 * MAX_BACKENDS, b"\0") + b"".join(map(U32.pack, bounds))
     return _ROUTE.pack(BALANCE, 0, len(ids), random, has_others, bounds[-1], step, backends)

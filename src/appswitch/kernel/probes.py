@@ -1,7 +1,7 @@
-"""Tests whether the path to another host preserves the kernel generator's TCP option, and measures its clock offset.
+"""Tests whether the path to another host preserves the TCP option of our BPF hooks, and measures its clock offset.
 
-Direct connections between hosts need both. A probe connects as a program would, to a gated port of the other host's
-compiler process, which answers with its clock.
+Direct connections between hosts need both; the *fallback* goes through a worker. A probe connects as a program would,
+to a port behind a *gate* (a BPF filter that checks the option), and the other host answers with its clock.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ _MAX_DRIFT = 200_000_000
 
 
 class ProbePath(NamedTuple):
-    """Another host's probe port. `id` changes whenever its compiler starts."""
+    """Another host's probe port, and its gate's id, which changes whenever the process that listens there starts."""
 
     address: str
     port: int
@@ -56,10 +56,7 @@ class _PathState:
 
 
 class Probes:
-    """Probes other hosts and answers their probes. `on_result` is called after each probe.
-
-    In a cluster, `own` is the port and gate id of this host's probe listener.
-    """
+    """Sends and answers probes, calling `on_result` after each. `own` is our probe listener's (port, gate id)."""
 
     def __init__(self, loop: EventLoop, hooks: Hooks, on_result: Callable[[], None]) -> None:
         self._loop, self._hooks, self._on_result = loop, hooks, on_result

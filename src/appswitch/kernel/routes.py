@@ -1,7 +1,4 @@
-"""Turns routing decisions into the entries of a program's BPF route map, for the kernel generator. Pure.
-
-Whatever the kernel cannot decide alone is routed to a worker.
-"""
+"""Turns routing decisions into entries of a program's BPF route map. What the kernel cannot decide goes to a worker."""
 
 from __future__ import annotations
 
@@ -30,7 +27,7 @@ GateLookup = Callable[[Service], int | None]
 OTHER_LOOPBACK = pack("127.0.0.0")
 _ALL_ADDRESSES, _ALL_PORTS = (ANY, b"\xff" * 16), (0, 65535)
 _LOOPBACKS = ((OTHER_LOOPBACK, pack("127.255.255.255")), (LOOPBACK6, LOOPBACK6))
-_STAND_INS = (ULA + bytes(4), ULA + b"\xff" * 4)
+_STAND_INS = (ULA + bytes(4), ULA + b"\xff" * 4)  # the IPv6 aliases of IPv4 virtual IPs
 _LINK_LOCAL6 = (pack("fe80::"), b"\xfe\xbf" + b"\xff" * 14)
 #: If the host's own routes split the virtual range into more pieces than this, a worker decides for all of it.
 _MAX_PIECES = 64
@@ -52,10 +49,7 @@ def for_virtual_ip(
     claimed: bool,
     is_remote: bool,
 ) -> RouteEntries:
-    """Return the routes to one virtual IP, whose TCP instances are `rows`.
-
-    `claimed` says that some program has the address, and `is_remote` that none on this host has it.
-    """
+    """Return the routes to a virtual IP's `rows`. `claimed`: a program has the IP. `is_remote`: none on this host."""
     forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]
     other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
     entries = {key(form): other_ports for form in forms if claimed}
@@ -75,7 +69,6 @@ def for_engine_address(address: bytes) -> RouteEntries:
 
 
 def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:
-    """Pack one decision as a route."""
     if isinstance(decision, Deny | Refuse):
         return layout.plain_route(REFUSE, decision.error)
     if not isinstance(decision, Reach) or (method := balance.method(decision.instances)) == balance.LEAST_CONNECTIONS:

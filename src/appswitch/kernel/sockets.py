@@ -1,7 +1,4 @@
-"""Lists the TCP sockets of programs that use the kernel generator.
-
-No worker knows these sockets. Their state is in BPF socket storage, which is read through sock_diag.
-"""
+"""Lists the TCP sockets that BPF hooks have connected. No worker knows them, so sock_diag reads their BPF storage."""
 
 from __future__ import annotations
 

@@ -1,5 +1,4 @@
-"""TCP connections between hosts, shared by the worker and the gateway. It knows nothing of trapped calls or event
-loops.
+"""TCP connections between hosts, for the worker and the gateway. It knows nothing of trapped calls or event loops.
 
 Outbound, `balancer` orders a service's instances using `open_connections`, `dialer` tries them, and `hosts` has the
 keys and the recent failures. `egress_gateways` and `gateway_dialer` do the same for gateways to the outside.

@@ -1,7 +1,4 @@
-"""One process's state for load balancing: the round-robin position of each service, and the open connections.
-
-The decision itself is in model/routing/balance.py.
-"""
+"""One process's load-balancing state, for model/routing/balance.py: round-robin positions, and open connections."""
 
 from __future__ import annotations
 

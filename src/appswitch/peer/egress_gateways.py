@@ -38,21 +38,21 @@ class EgressGateways:
             drained = {host or THIS_HOST for host in drained_hosts.read(self._table.records)}
             self._version, self._rows = version, []
             policy = self._table.policy
-            for each in gateways.gateways(self._table.records, THIS_HOST):
-                if each.host == THIS_HOST and policy.owners().gateway_refusal(policy.host()):
+            for gateway in gateways.gateways(self._table.records, THIS_HOST):
+                if gateway.host == THIS_HOST and policy.owners().gateway_refusal(policy.host()):
                     continue  # the router already omits the refused gateways of other hosts
-                if endpoint := each.datagrams if self._proto == UDP else each.connections:
-                    state = states.DRAINING if each.host in drained else states.UP
+                if endpoint := gateway.datagrams if self._proto == UDP else gateway.connections:
+                    state = states.DRAINING if gateway.host in drained else states.UP
                     row = egress.row(endpoint, ANY, 0)
-                    self._rows.append(replace(row, host=each.host, state=state, balance=balance.HASH))
+                    self._rows.append(replace(row, host=gateway.host, state=state, balance=balance.HASH))
         return self._rows
 
     def order(
         self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes, failed: Collection[str] = ()
     ) -> list[Service]:
         """Sort gateways for a new connection, with the program's current one first. `failed` is from `Hosts.silent`."""
-        own = self.chosen(program, destination)
-        return sorted(balance.order(rows, 0, _RANDOM, failed, vip), key=lambda row: row.host != own)
+        current_host = self.chosen(program, destination)
+        return sorted(balance.order(rows, 0, _RANDOM, failed, vip), key=lambda row: row.host != current_host)
 
     def chosen(self, program: int, destination: bytes) -> str | None:
         """Return the host of the program's gateway for the destination's address family, if it has one."""
@@ -69,5 +69,5 @@ class EgressGateways:
 
 
 def _mark_key(destination: bytes) -> str:
-    """Return the key of the program's mark that stores its gateway for this address family."""
+    """Return the key of the *mark* (a per-program value in the table) whose `reason` holds the gateway's host."""
     return states.GATEWAY4 if is_v4(destination) else states.GATEWAY6

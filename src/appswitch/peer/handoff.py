@@ -43,10 +43,7 @@ _polls: dict[int, select.poll] = {}
 
 
 class Note(NamedTuple):
-    """The message on a carrier: the end's kind (ends.UNIX or TCP), and the two virtual addresses.
-
-    `marker` is nonzero if a Unix end holds a byte of ours to discard on accept (see `reset_unless_accepted`).
-    """
+    """A carrier's message: the end's kind, and both virtual addresses. See `reset_unless_accepted` for `marker`."""
 
     kind: int
     client: bytes
@@ -58,10 +55,9 @@ class Note(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Buffers:
-    """How this process gives a Unix socket pair buffers as large as TCP's. `option` is SO_SNDBUF or SO_SNDBUFFORCE.
+    """How this process gives a Unix pair buffers as large as TCP's. `option` is SO_SNDBUF or SO_SNDBUFFORCE.
 
-    `enough` is whether it reaches that size; if net.core.wmem_max prevents it, TCP is used instead. `pass_rights` is
-    whether SO_PASSRIGHTS is available.
+    `enough` is False if net.core.wmem_max prevents it, so TCP is used. `pass_rights` means that SO_PASSRIGHTS exists.
     """
 
     option: int
@@ -70,7 +66,6 @@ class Buffers:
 
     @classmethod
     def probe(cls) -> Buffers:
-        """Find out what the kernel allows this process."""
         with socket.socket(socket.AF_UNIX) as sock:
             option = SO_SNDBUFFORCE
             try:
@@ -121,11 +116,7 @@ class Peers:
 
 
 def open_carrier(listener: str) -> _socket.socket:
-    """Connect a non-blocking carrier to a listener, which takes a slot in its accept queue.
-
-    Raises ConnectionRefusedError or FileNotFoundError if the listener is closed, and BlockingIOError if its queue is
-    full.
-    """
+    """Take a slot in a listener's accept queue. Raises BlockingIOError if it is full, another OSError if closed."""
     carrier = _socket.socket(_UNIX, _CARRIER, 0)
     try:
         carrier.connect(listener)
@@ -165,10 +156,9 @@ class Receiver:
         self.late_carriers: dict[int, str] = {}
 
     def receive(self, fd: int) -> tuple[int, Note] | None:
-        """Return the end and the note from the accepted carrier `fd`. That is closed, unless postponed or itself the
-        end.
+        """Return the end and the note from the carrier `fd`, or None if they are missing or not from the switch.
 
-        Returns None if nothing has arrived, or if the sender is not a process of the switch.
+        Closes `fd`, unless it is postponed or is itself the end.
         """
         carrier = view(fd)
         end = -1
@@ -247,7 +237,6 @@ def wait_readable(fd: int, timeout_ms: int) -> int:
 
 
 def poll_now(fd: int) -> int:
-    """Return a descriptor's poll events without waiting."""
     return wait_readable(fd, 0)
 
 

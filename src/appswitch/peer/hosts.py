@@ -24,7 +24,7 @@ from appswitch.model.service import Service
 _FAILURE_PENALTY = 10.0
 #: Seconds for which Fast Open to a host is disabled, once the network is found to drop SYNs with data.
 _FAST_OPEN_PAUSE = 600.0
-#: That is assumed after this many consecutive connects lose their first SYN, each begun after the last was checked.
+#: Fast Open is disabled after this many consecutive connects lose their first SYN, each begun after the last loss.
 MAX_LOST_SYNS = 3
 #: Seconds between checks of whether a non-blocking connect to a host has lost its SYN.
 _CHECK_INTERVAL = 10.0
@@ -43,7 +43,6 @@ class Peer:
         self.unanswered = False
 
     def takes_early_data(self, now: float) -> bool:
-        """Return whether data may be sent in the SYN."""
         return now >= self._plain_until
 
     def early_data_sent(self, started_at: float, now: float, *, lost: bool) -> bool:
@@ -85,7 +84,7 @@ class Hosts:
         self.ring = KeyRing(node.keys) if node.host and node.keys else None
 
     def reaches(self, row: Service) -> bool:
-        """Return whether we have the keys, address and epoch to connect to this instance with a header."""
+        """Return whether we have what a header needs: keys, the instance's address and its `epoch` (a replay nonce)."""
         return self.ring is not None and bool(row.real[0] and row.epoch)
 
     def header(

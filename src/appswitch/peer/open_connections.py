@@ -21,10 +21,7 @@ _MIN_INTERVAL, _MAX_TIME_FRACTION = 0.005, 0.1
 
 
 class OpenConnections:
-    """The counts of one process. `local_tcp` returns the socket cookies of servers' open local TCP sockets.
-
-    `files` returns the paths of all workers' files of ends, in which they record the sockets of programs.
-    """
+    """`local_tcp` returns the cookies of servers' local TCP sockets, `files` the workers' files of socket records."""
 
     def __init__(
         self, diag: socket.socket, local_tcp: Callable[[], set[int]], files: Callable[[], Iterable[str]]

@@ -1,7 +1,4 @@
-"""Keeps a listener's replay windows (header/window.py) in a memfd, so that they survive a restart of the worker.
-
-The supervisor holds a copy of the descriptor.
-"""
+"""Keeps a listener's replay windows (header/window.py) in a memfd, which the supervisor holds for the next worker."""
 
 from __future__ import annotations
 
@@ -13,7 +10,7 @@ from appswitch.header.window import MEMORY_SIZE, Windows
 
 
 class PersistentWindows(Windows):
-    """The windows of one listener epoch. The memory holds the epoch, followed by the windows."""
+    """The memory holds the epoch, a random id that every header for this listener must name, then the windows."""
 
     def __init__(self, fd: int) -> None:
         """Map the memfd `fd`, and take ownership of it."""

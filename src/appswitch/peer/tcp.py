@@ -102,7 +102,6 @@ def reset_on_close(sock: _socket.socket) -> None:
 
 
 def reset(sock: _socket.socket) -> None:
-    """Close with a reset."""
     reset_on_close(sock)
     sock.close()
 

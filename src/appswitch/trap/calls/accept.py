@@ -1,7 +1,7 @@
-"""Handles accept(2) and accept4(2).
+"""Handles a program's trapped accept(2) and accept4(2), in the worker process.
 
-A listener is a Unix socket. Each entry in its queue is a *carrier*: a connection that brings the server's real socket,
-and a `Note` with its virtual addresses (`peer.handoff`). The handler installs that socket in the caller atomically.
+A listener is really a Unix socket. Each entry in its queue is a *carrier*: a connection that brings the server's real
+socket (`end`), and a `Note` with its virtual addresses. A *parked* call is one that is left blocked, to answer later.
 """
 
 from __future__ import annotations
@@ -110,7 +110,7 @@ def _accept(sock: Borrowed) -> int:
 
 
 def _accept_with_timeout(sock: Borrowed) -> int:
-    """Accept with a timeout of one tick, because another worker may empty the queue after our poll()."""
+    """Accept with a timeout of one kernel tick, because another worker may empty the queue after our poll()."""
     saved_timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
     if saved_timeout == MIN_TIMEOUT:
         return _accept(sock)
@@ -122,10 +122,7 @@ def _accept_with_timeout(sock: Borrowed) -> int:
 
 
 def deliver(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """Deliver the server's socket to a thread that is blocked in accept(), or else into the listener's queue.
-
-    The caller keeps `end`. Raises BlockingIOError if the queue is full, and another OSError if the listener is closed.
-    """
+    """Pass a copy of `end` to a blocked accept(), or queue it. Raises BlockingIOError if full, OSError if closed."""
     while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
         copy = os.dup(end)
         if answer_waiter(worker, waiter, listener, copy, note):
@@ -145,11 +142,7 @@ def deliver_established(worker: Worker, listener: Listener, end: int, note: Note
 
 
 def answer_waiter(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note: Note) -> bool:
-    """Answer a parked accept() with a socket. Returns False if the call was cancelled, and the caller then keeps `end`.
-
-    Other failures (EMFILE, EFAULT) are reported to the program. The connection is lost only where the kernel loses it
-    too.
-    """
+    """Answer a parked accept() with `end` or an error. Return False, leaving `end` open, if it was cancelled."""
     with waiter:
         return _answer_accept(worker, waiter.program, waiter.call, _flags_of(waiter.call), listener, end, note)
 
@@ -206,15 +199,13 @@ def inherit(listener: Listener, end: int, kind: int) -> Options:
 
 
 def put_back(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """Return an undelivered connection to the back of the queue, and close `end`. It is reset if the listener is
-    gone.
-    """
+    """Put an undelivered connection at the back of the queue, and close `end`. If the listener is gone, reset it."""
     full_queue.put(worker, listener.row, end, note)
     os.close(end)
 
 
 def wait(worker: Worker, listener: Listener, program: TrappedProgram, call: Call, fd: int) -> None:
-    """Park an accept(). `fd` is a copy of the listener."""
+    """Park an accept(). `fd` is a copy of the listener. MIN_TIMEOUT is ours, and means that the program set none."""
     sock = view(fd)
     untimed = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, len(MIN_TIMEOUT)) == MIN_TIMEOUT
     deadline = math.inf if untimed else deadline_of(sock, socket.SO_RCVTIMEO)

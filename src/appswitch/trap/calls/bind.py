@@ -1,7 +1,8 @@
-"""Handles bind(2). It runs natively in the program's namespace, whose `lo` has the virtual IP.
+"""Handles a program's trapped bind(2), which takes effect in its own network namespace, whose `lo` has its virtual IP.
 
 For TCP, only port 0 needs the worker: the ephemeral port must be one that no other program of the same virtual IP
-serves, or the two would become instances of one service. UDP has no listen(), so its bind() creates the service.
+serves, or the two would become instances of one service. UDP has no listen(), so its bind() creates the service, and is
+reported to the relay, the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
 """
 
 from __future__ import annotations
@@ -198,10 +199,7 @@ def _reply(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> 
 
 
 def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes) -> None:
-    """Bind to a port of the program's range that no known program serves under the same virtual IP.
-
-    The kernel cannot be left to choose, because a socket cannot give a port back.
-    """
+    """Bind to a port that no program serves at this virtual IP. A port that the kernel chose could not be undone."""
     fd = sock.fileno()
     vip, recent = program.identity.vip, worker.pending_binds.recent_ports
     narrowed = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
@@ -222,7 +220,6 @@ def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw:
 
 
 def raw_bind(fd: int, address: bytes) -> int:
-    """Call bind() with a raw address. Returns the errno, or 0."""
     try:
         libc.call("bind", fd, address, len(address))
     except OSError as error:

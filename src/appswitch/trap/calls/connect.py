@@ -1,7 +1,9 @@
-"""Handles connect(2): validates the call as the kernel would, and executes the routing decision with a transport.
+"""Handles a program's trapped connect(2): validates it as the kernel would, and executes the routing decision.
 
-A refusal is a native connect() to a port where nothing listens, in the program's own namespace. The kernel then
-produces the usual sequence of EINPROGRESS, poll events and SO_ERROR.
+That is `Reach` (a service's instances), `ByGateway` or `Leave` (the outside), `Deny` or `Refuse`. A refusal is a real
+connect() to a closed port in the program's own namespace, so the kernel gives the usual poll events and SO_ERROR.
+A *native* socket is one that the program created and we have not replaced. An `End` is our record of a connected
+socket, a `Note` has a connection's virtual addresses, and a *carrier* is a Unix connection that brings a listener both.
 """
 
 from __future__ import annotations
@@ -49,8 +51,7 @@ _TCP_SYN_SENT, _TCP_CLOSE = 2, 7
 # Plain ints compare faster than the enums of `socket`.
 _INET, _INET6 = int(AF_INET), int(AF_INET6)
 _UNSPEC = bytes(2)
-#: The sockets over which glibc would ask a resolver of the host, which does not know our names: nscd(8),
-#: nss-resolve(8).
+#: The sockets of nscd(8) and nss-resolve(8), where glibc would ask a host resolver that does not know our names.
 _HOST_RESOLVER_SOCKETS = (b"/var/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolve")
 #: Errors that come from a native socket's own state. EINVAL means that it was shut down during a connect().
 _SOCKET_STATE_ERRORS = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
@@ -63,22 +64,19 @@ def connect(worker: Worker, program: TrappedProgram, call: Call, started_at: int
 def connect_to(
     worker: Worker, program: TrappedProgram, call: Call, raw: bytes | None, retry: Handler, started_at: int = 0
 ) -> None:
-    """Connect the socket in a call's first argument to the raw address `raw`.
-
-    `retry` repeats the call after a wait. `started_at` is the time of the original call, if it has waited.
-    """
+    """Connect the call's socket to the sockaddr `raw`. `retry` repeats a call that waited since `started_at`."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         attempt.started_at = started_at or attempt.started_at
         if not attempt.examine():
             _not_tcp(attempt, raw)
             return
         sock, cookie, family, end = attempt.sock, attempt.cookie, attempt.family, attempt.previous_end
-        connects = _has_family(raw)
+        is_connect = _has_family(raw)
         if end is None and cookie in program.refused:
             program.refused.discard(cookie)
-            if connects:
+            if is_connect:
                 _report_refusal(sock, family)
-        if not connects:
+        if not is_connect:
             _disconnect(worker, program, call, sock, end)
             return
         if (background := worker.background.get(cookie)) is not None and background.connect_again(attempt):
@@ -112,9 +110,7 @@ def _not_tcp(attempt: Attempt, raw: bytes | None) -> None:
 
 
 def _read_address(program: TrappedProgram, call: Call, length: int) -> bytes | None:
-    """Return the raw address, or None if its memory is unreadable. That is an error only for a socket that we
-    handle.
-    """
+    """Return the sockaddr, or None if its memory is unreadable. That is an error only for a socket that we handle."""
     if not 0 < length <= sockaddr.MAX_SIZE:
         return b""
     try:
@@ -124,9 +120,7 @@ def _read_address(program: TrappedProgram, call: Call, length: int) -> bytes | N
 
 
 def _has_family(raw: bytes | None) -> bool:
-    """Validate the address as far as the kernel does for a connected socket. Returns False for AF_UNSPEC, a
-    disconnect.
-    """
+    """Validate the address as the kernel does for a connected socket. Return False for AF_UNSPEC, a disconnect."""
     if raw is None:
         raise Failure(errno.EFAULT)
     if len(raw) < 2:
@@ -158,9 +152,7 @@ def _report_refusal(sock: Borrowed, family: int) -> None:
 
 
 def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
-    """Answer as TCP does: 0 once after EINPROGRESS, then EISCONN. Returns False if the socket can be connected
-    again.
-    """
+    """Answer as TCP does: 0 once after EINPROGRESS, then EISCONN. Return False if the socket can connect again."""
     if end.kind == UNIX:
         if not end.in_progress:
             raise Failure(errno.EISCONN)
@@ -275,12 +267,12 @@ def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
     engine = attempt.program.engine
     if engine is None or not engine.container.owns_port_53 or destination == _DOCKER_DNS:
         return False
-    own = attempt.worker.table.sandboxes.of(engine.container)
-    return is_loopback(destination) or (own is not None and own.attachment(destination) is not None)
+    sandbox = attempt.worker.table.sandboxes.of(engine.container)
+    return is_loopback(destination) or (sandbox is not None and sandbox.attachment(destination) is not None)
 
 
 def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> bool:
-    """Return whether a native container in the same sandbox listens on this loopback port."""
+    """Return whether a container outside AppSwitch, but in the same pod, listens on this loopback port."""
     if program.engine is None or not is_loopback(destination):
         return False
     try:
@@ -295,7 +287,7 @@ def _in_background(attempt: Attempt, destination: bytes, port: int) -> Backgroun
 
 
 def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
-    """Refuse, unless the table lacks a listener: a native container's, or a new one on another host."""
+    """Refuse, unless a listener is missing from the table: an unmanaged container's, or a new one on another host."""
     if _engine_listens(attempt.program, destination, port):
         egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
     elif until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
@@ -389,7 +381,7 @@ def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
 
 
 def _try_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> int:
-    """Try these instances at their real ports, including any on this host. Returns 0, or the last one's errno."""
+    """Try these instances over the host's TCP, including any on this host. Return 0, or the last one's errno."""
     try:
         remote.connect_remote(attempt, rows, note)
     except Failure as failure:

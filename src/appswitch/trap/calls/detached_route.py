@@ -21,10 +21,7 @@ def execute(
     reach: Callable[[Reach, int], None],
     direct: Callable[[Flow], None] | None = None,
 ) -> None:
-    """Decide where the connect goes, and start it.
-
-    `reach` connects to an instance at a port, and `direct` to an outside address. Without `direct`, that is refused.
-    """
+    """Route and start the connect: `reach` connects to a service, `direct` to the outside (refused if None)."""
     worker, program, (address, port) = connect.worker, connect.program, connect.end.peer
     decision, flow = worker.decide(program, address, port), partial(flow_of, worker, program, address, port)
     if isinstance(decision, cluster_ip.Translate):

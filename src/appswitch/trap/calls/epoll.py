@@ -1,7 +1,4 @@
-"""Handles epoll_create(2), which runs natively. It is trapped only so that the worker knows which programs have epolls.
-
-When connect() replaces a socket, it must move the socket's epoll registrations to the replacement.
-"""
+"""Notes a trapped epoll_create(2), because replacing a program's socket must then also update its epolls."""
 
 from __future__ import annotations
 

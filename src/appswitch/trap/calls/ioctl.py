@@ -110,7 +110,6 @@ def _list_interfaces(program: TrappedProgram, call: Call, fd: int) -> None:
 
 
 def _request(fd: int, request: int, buffer: bytearray) -> None:
-    """Make a request, which fills `buffer`. Raises Failure with the kernel's errno."""
     try:
         fcntl.ioctl(fd, request, buffer)
     except OSError as error:

@@ -1,8 +1,8 @@
-"""Handles listen(2) by replacing the program's socket with a Unix listener, to which only the switch connects.
+"""Handles a program's trapped listen(2) by replacing its socket with a Unix listener, to which only we connect.
 
 The kernel then provides readiness, the backlog, refusal after close and wake-ups, and no outsider can wake the program.
-The worker keeps the native socket bound and listening, so that the port stays taken in the program's namespace. The row
-is in the service table before listen() returns, so any later connect() finds it.
+The worker keeps the original (*native*) socket listening, so that the port stays taken in the program's namespace. The
+listener's row is in the service table before listen() returns, so any later connect() finds it.
 """
 
 from __future__ import annotations
@@ -224,7 +224,6 @@ def publish(worker: Worker, program: TrappedProgram, listener: Listener) -> None
 
 
 def listen_natively(sock: Borrowed, backlog: int) -> None:
-    """Call listen() on the socket itself. Raises Failure with the kernel's errno."""
     try:
         sock.listen(backlog)
     except OSError as error:
@@ -252,10 +251,7 @@ def _try_set(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
 
 
 def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
-    """Replace a descriptor of a native socket that another process's listen() has already replaced there.
-
-    Returns a copy of the Unix listener. Raises Failure(EBADF) if that other process has closed it.
-    """
+    """Install the Unix listener in a process that still has `native`, and return a copy. EBADF if it is closed."""
     tid, number = listener.holder
     try:
         handle = pidfd.open_thread(tid)
@@ -268,13 +264,12 @@ def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Liste
             raise ProcessLookupError
     except OSError:
         raise Failure(errno.EBADF) from None
-    ours = as_int(call.a0)
-    program.exchange(call, ours, native.fileno(), sock.fileno())
-    listener.holder = program.group(call.tid), ours
+    caller_fd = as_int(call.a0)
+    program.exchange(call, caller_fd, native.fileno(), sock.fileno())
+    listener.holder = program.group(call.tid), caller_fd
     return sock
 
 
 def name_of(sock: Borrowed) -> tuple[bytes, int]:
-    """Return a socket's real address and port. The worker's own getsockname() is not trapped."""
     host, port = sock.getsockname()[:2]
     return pack(host.split("%")[0]), port

@@ -1,6 +1,4 @@
-"""Handles getsockname(2) and getpeername(2). They report virtual addresses, on which both sides of a connection
-agree.
-"""
+"""Handles trapped getsockname(2) and getpeername(2): reports the virtual addresses in a socket's record (`end`)."""
 
 from __future__ import annotations
 
@@ -44,7 +42,7 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
             raise Failure(errno.ENOTCONN)
         connected = end is None or end.kind == UNIX or _is_connected(sock)
         if not connected and (pending := worker.background.get(cookie) or worker.remote_connects.get(cookie)):
-            connected = pending.promised and is_connecting(sock)
+            connected = pending.promised and is_connecting(sock)  # promised: SO_ERROR has already reported success
     finally:
         release(sock)
     if end is None:

@@ -38,7 +38,7 @@ _PRIVILEGED = {
 
 
 def or_nested(handler: Handler, native: Native) -> Handler:
-    """Return a handler that runs `handler`, or `native` if the socket belongs to a nested namespace."""
+    """Return a handler that runs `handler`, or the handler `native` if the socket belongs to a nested namespace."""
 
     def either(worker: Worker, program: TrappedProgram, call: Call) -> None:
         try:

@@ -1,7 +1,4 @@
-"""Handles connect(), listen() and accept() in a nested namespace, which the program created itself (see `nested`).
-
-The worker tries each call without blocking, and retries it when the socket is ready.
-"""
+"""Handles connect(), listen() and accept() in a network namespace that the program made itself, without blocking."""
 
 from __future__ import annotations
 
@@ -93,7 +90,7 @@ def _accept(
             return
         with _with_min_timeout(sock, socket.SO_RCVTIMEO):  # a program of another worker may share the listener
             accepted = _accept_now(sock.fileno())
-    end, address = accepted
+    connection_fd, address = accepted
     if call.a1:
         try:
             program.write_sized(call, call.a1, call.a2, address)
@@ -101,21 +98,20 @@ def _accept(
             program.undelivered[cookie_of(sock)] = accepted
             return
         except (Failure, OSError):
-            os.close(end)  # the kernel drops the connection too
+            os.close(connection_fd)  # the kernel drops the connection too
             raise
-    fcntl.fcntl(end, fcntl.F_SETFL, os.O_NONBLOCK if flags & socket.SOCK_NONBLOCK else 0)
+    fcntl.fcntl(connection_fd, fcntl.F_SETFL, os.O_NONBLOCK if flags & socket.SOCK_NONBLOCK else 0)
     try:
-        program.hand_over(call, end, bool(flags & socket.SOCK_CLOEXEC))
+        program.hand_over(call, connection_fd, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
         program.undelivered[cookie_of(sock)] = accepted
         if error.errno not in _CANCELLED:
             raise Failure(errno.EMFILE) from None
     else:
-        os.close(end)
+        os.close(connection_fd)
 
 
 def _accept_now(listener: int) -> tuple[int, bytes]:
-    """Accept a connection, and return its descriptor and its peer's address."""
     raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), c_int_buffer(sockaddr.MAX_SIZE)
     return call_libc("accept4", listener, raw, size, socket.SOCK_CLOEXEC), raw.raw[: value_of(size)]
 
@@ -144,10 +140,7 @@ def _wait(
     native: Callable[..., None],
     deadline: float | None,
 ) -> None:
-    """Park the call until its socket is ready or its thread has exited, and then retry it.
-
-    An epoll holds no file open, so the program can still close the socket.
-    """
+    """Retry `native` once the socket is ready or the thread exits. An epoll does not keep the socket open."""
     if deadline is None:
         deadline = deadline_of(sock, condition.option)
     retry = partial(worker.handle, partial(answer, partial(native, deadline=deadline)), program, call)
@@ -169,7 +162,7 @@ def _is_nonblocking(sock: Borrowed) -> bool:
 
 @contextlib.contextmanager
 def _with_min_timeout(sock: Borrowed, option: int) -> Iterator[None]:
-    """Limit blocking on the socket to one tick during the block."""
+    """Limit blocking calls on the socket to one kernel tick, inside the `with` statement."""
     saved: bytes = sock.getsockopt(SOL_SOCKET, option, len(MIN_TIMEOUT))
     sock.setsockopt(SOL_SOCKET, option, MIN_TIMEOUT)
     try:

@@ -1,8 +1,8 @@
 """Handles setsockopt(2) and getsockopt(2) where a Unix socket would behave differently from the TCP socket it replaced.
 
 The worker does not imitate the kernel. It tries each option on a real loopback TCP socket (`option_oracle`), passes on
-the result, and stores the value with the connection's end. Options on native sockets are left to the kernel, but are
-recorded so that connect() can copy them.
+the result, and stores the value in its record of the socket (`end`). Options on sockets that are not replaced yet are
+left to the kernel, but are noted (`touch`) so that connect() can copy them.
 """
 
 from __future__ import annotations
@@ -200,9 +200,7 @@ def _set_priority(program: TrappedProgram, call: Call, tos: int) -> None:
 
 
 def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Answer SO_ERROR. The kernel's value is used unless the connect() is in the background, failing over, or
-    waiting.
-    """
+    """Answer SO_ERROR, with the kernel's value unless connect() is in the background, failing over, or waiting."""
     if worker.table_waiters.held and (raw := waiting.interrupted(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
@@ -241,9 +239,7 @@ def _write_int(program: TrappedProgram, call: Call, number: int) -> None:
 
 
 def _peer_has_closed(program: TrappedProgram, call: Call) -> bool:
-    """Return whether the peer has stopped sending. Servers check TCP_INFO for that, to avoid replying to a closed
-    client.
-    """
+    """Return whether the peer has stopped sending. Servers check TCP_INFO for that before they reply."""
     sock = program.borrow(call, call.a0)
     try:
         return bool(handoff.poll_now(sock.fileno()) & select.POLLRDHUP)
@@ -275,10 +271,7 @@ def _is_untimed(program: TrappedProgram, call: Call) -> bool:
 def _emulated_socket(
     worker: Worker, program: TrappedProgram, call: Call, level: int, name: int, *, setting: bool = True
 ) -> tuple[int, bool, Options, int] | None:
-    """Return (family, listening, stored options, cookie) if the option must be emulated, or None if it is native.
-
-    For an unconnected TCP socket, this also records that the option is being set.
-    """
+    """Return (family, listening, stored options, cookie), or None if the kernel handles it. Notes what is set."""
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)

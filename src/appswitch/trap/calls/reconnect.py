@@ -1,4 +1,4 @@
-"""Routes a background connect again without a trapped call: when its port has appeared, or after a worker restart."""
+"""Routes a connect again while its program holds a stand-in socket (placeholder): for a new port, or a new worker."""
 
 from __future__ import annotations
 

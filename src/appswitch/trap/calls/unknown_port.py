@@ -19,8 +19,7 @@ from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.worker import Worker
 
-#: Seconds to wait for the hosts' answers, or for the row. It covers one lost update, which is requested again after 0.2
-#: s.
+#: Seconds to wait for the hosts' answers, or the row. It covers one lost update, which is requested again after 0.2 s.
 ANSWER_TIMEOUT = 0.3
 #: Seconds to wait for the row once a host has confirmed its listener.
 ROW_TIMEOUT = 5.0

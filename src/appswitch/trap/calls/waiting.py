@@ -1,8 +1,4 @@
-"""Implements `--wait-for`: a connect() to a service that does not exist yet is held until it does, or until a timeout.
-
-The connect is routed again whenever the table changes. A non-blocking connect() is also held, inside the call
-(docs/transparency.md).
-"""
+"""Implements `--wait-for`: holds any connect(), blocking or not, until its service exists (docs/transparency.md)."""
 
 from __future__ import annotations
 
@@ -43,10 +39,7 @@ def _vip_of(worker: Worker, program: TrappedProgram, name: str) -> bytes | None:
 
 
 def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Handler) -> bool:
-    """Park this connect(), and return True, if it goes to an awaited service that does not exist yet.
-
-    `raw` is the address as the program passed it, and `retry` repeats the call.
-    """
+    """Hold the call and return True if its awaited service is missing. `raw` is its sockaddr; `retry` repeats it."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
     worker.table_waiters.forget(attempt.cookie)
     decision = worker.decide(program, destination, port)
@@ -86,10 +79,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
 
 
 def interrupted(worker: Worker, program: TrappedProgram, call: Call) -> bytes | None:
-    """Return the destination of this socket's held connect() if a signal interrupted it, and otherwise None.
-
-    As in the kernel, such a connect continues, and SO_ERROR reports its outcome.
-    """
+    """Return the sockaddr of a held connect() that a signal interrupted, if any. As in Linux, it continues."""
     sock = program.borrow(call, call.a0)
     try:
         return worker.table_waiters.held.get(cookie_of(sock))
@@ -101,18 +91,18 @@ def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
     """Return whether `--wait-for` covers this destination."""
     identity = attempt.program.identity
     vip, _ = where(identity, destination)
-    own = vip == identity.vip
+    is_own_vip = vip == identity.vip
     if (engine := attempt.program.engine) is not None:
         # The engine's resolver may have returned the address of a container that is not listening yet.
         sandboxes = attempt.worker.table.sandboxes
-        target = sandboxes.at(destination, ours := sandboxes.of(engine.container))
-        if target is not None and direct_source(identity, ours, target, destination) is not None:
+        target = sandboxes.at(destination, own_sandbox := sandboxes.of(engine.container))
+        if target is not None and direct_source(identity, own_sandbox, target, destination) is not None:
             vip = target.vip
     for name, awaited_port, expected in attempt.program.options.wait_for:
         if awaited_port not in (0, port):
             continue
         actual_vip = _vip_of(attempt.worker, attempt.program, name)
         # Programs that share a virtual IP reach each other over loopback, whatever their names will be.
-        if vip in (actual_vip, expected) or (own and awaited_port and actual_vip is None):
+        if vip in (actual_vip, expected) or (is_own_vip and awaited_port and actual_vip is None):
             return True
     return False

@@ -1,4 +1,4 @@
-"""The interface between the call handlers and the mechanism that traps calls."""
+"""The interface between the worker's handlers and a *generator*, the mechanism that traps a program's system calls."""
 
 from __future__ import annotations
 
@@ -8,10 +8,7 @@ from appswitch.linux.seccomp import Call
 
 
 class Generator(Protocol):
-    """Delivers one program's calls, and their answers. No method may block the worker for long.
-
-    A call is *gone* once its thread is interrupted or exits, which can happen at any moment.
-    """
+    """Delivers one program's calls without blocking. A call is *gone* once its thread is interrupted or exits."""
 
     @property
     def fd(self) -> int:
@@ -39,10 +36,9 @@ class Generator(Protocol):
         """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""
 
     def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
-        """Atomically give the caller a copy of our descriptor, and answer with its number.
+        """Atomically install a copy of `ours` in the caller, answer with its number, and return that (-1 if unknown).
 
-        Returns that number, or -1 if it is not known yet. Raises OSError if nothing was installed: EMFILE, or ENOENT or
-        ESRCH if the call is gone.
+        Raises OSError if nothing was installed: EMFILE, or ENOENT or ESRCH if the call is gone.
         """
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""The ptrace generator: a worker's side of the socket that links it to a program's tracer process (trap/tracer/).
+"""Receives and answers system calls trapped by ptrace, over the *link*: a socket to the program's tracer process.
 
 The worker waits only for the installation of a descriptor, within the user's `WaitBudget`. After a timeout the
 installation counts as done: the tracer still performs it before it answers the call, and fails the call if it cannot.
@@ -43,7 +43,7 @@ class PtraceGenerator:
         #: Requests that did not fit into the link, with duplicates of their descriptors.
         self._backlog: deque[tuple[bytes, list[int]]] = deque()
         self._retry = Timer(timers, self._flush)
-        #: By slot, the answered calls that the tracer may not have removed from shared memory yet.
+        #: By slot, the answered calls whose ids the tracer may not have cleared from `_slots` (shared memory) yet.
         self._answered: dict[int, int] = {}
         self._results, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._result_ready = select.poll()
@@ -136,8 +136,8 @@ class PtraceGenerator:
         try:
             while now < deadline and self._result_ready.poll(1000 * (deadline - now)):
                 data = self._results.recv(protocol.RESULT.size)
-                answered, result = protocol.RESULT.unpack(data) if data else (serial, -errno.ESRCH)
-                if answered == serial:
+                result_serial, result = protocol.RESULT.unpack(data) if data else (serial, -errno.ESRCH)
+                if result_serial == serial:
                     return int(result)
                 now = time.monotonic()
             return None

@@ -1,6 +1,4 @@
-"""Controls a thread that ptrace has stopped in a trapped call: answers it, continues it, or makes it run other
-calls.
-"""
+"""Controls a thread that ptrace has stopped in a system call: answers it, continues it, or makes it run other calls."""
 
 from __future__ import annotations
 
@@ -23,10 +21,7 @@ _TOO_MANY = -1
 
 
 class HeldCall:
-    """A stopped thread's call. `entering` means that it stopped before the call (TRACE), rather than after it (TRAP).
-
-    Every method raises ProcessLookupError if the thread is killed.
-    """
+    """A call stopped before (`entering`) or after its entry. Methods raise ProcessLookupError if it is killed."""
 
     def __init__(self, tid: int, stops: Stops, *, entering: bool) -> None:
         self.tid, self._stops, self._entering = tid, stops, entering
@@ -48,7 +43,7 @@ class HeldCall:
         self._resume(ptrace.CONT)
 
     def proceed(self) -> bool:
-        """Let the kernel execute the call. Returns True if it is repeated with a mark, to be removed afterwards."""
+        """Let the kernel execute the call. Return True if it is repeated with PROCEED_MARK, to pass the filter."""
         if self._entering:
             self._resume(ptrace.CONT)
             return False

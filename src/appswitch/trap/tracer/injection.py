@@ -1,6 +1,4 @@
-"""Installs a descriptor in a stopped thread: the thread creates a socket pair, and receives ours over it
-(SCM_RIGHTS).
-"""
+"""Installs a descriptor in a thread stopped by ptrace, which is made to create a socket pair and receive it there."""
 
 from __future__ import annotations
 
@@ -27,10 +25,7 @@ _EMFILE = errno.EMFILE, os.strerror(errno.EMFILE)
 
 
 def install(call: HeldCall, ours: int, target: int | None, cloexec: bool) -> int:
-    """Put a copy of `ours` at the thread's number `target`, or at its lowest free one, and return that number.
-
-    Raises OSError if nothing was installed.
-    """
+    """Put a copy of `ours` at the thread's `target`, or its lowest free number, and return that. Raises OSError."""
     try:
         return _install(call, ours, target, cloexec, None)
     except OSError as error:
@@ -69,10 +64,7 @@ def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit
 
 
 def _send(tid: int, number: int, ours: int) -> None:
-    """Send our descriptor through the thread's socket.
-
-    Another thread may have put any file at that number, so nothing is written but an empty Unix datagram.
-    """
+    """Send `ours` through the thread's socket. Another thread may have swapped that, so no data is written."""
     if (copy := pidfd.copy_of(tid, number)) < 0:
         raise OSError(errno.EBADF, os.strerror(errno.EBADF))
     try:

@@ -39,9 +39,7 @@ class OpenCalls:
             self._free.append(call.id % SLOTS)
 
     def share(self, file: int) -> None:
-        """Switch to a new worker's memory. All calls get new ids, which invalidates those sent to the previous
-        worker.
-        """
+        """Switch to a new worker's memory. All calls get new ids, which invalidates those of the previous worker."""
         calls = list(self.by_id.values())
         for call in calls:
             self.remove(call)

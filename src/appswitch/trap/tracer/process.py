@@ -1,4 +1,7 @@
-"""The main loop of a tracer process. It lives as long as its program does, whatever happens to the switch."""
+"""The tracer process: passes one program's ptrace-trapped calls to a worker, and applies the worker's answers.
+
+It lives as long as the program. To *park* a call is to let its stopped thread sleep, so that signals reach it.
+"""
 
 from __future__ import annotations
 
@@ -44,14 +47,14 @@ def seize(pid: int, uid: int) -> None:
     The kernel therefore refuses another user's process, even one that has just reused the pid. It also remembers these
     privileges, so the program gains none by executing a set-user-ID file.
     """
-    own = os.geteuid()
-    if uid != own and libc.call("prctl", _PR_GET_SECUREBITS, 0, 0, 0, 0) & _SECBIT_NO_SETUID_FIXUP:
+    own_uid = os.geteuid()
+    if uid != own_uid and libc.call("prctl", _PR_GET_SECUREBITS, 0, 0, 0, 0) & _SECBIT_NO_SETUID_FIXUP:
         raise PermissionError(errno.EPERM, "SECBIT_NO_SETUID_FIXUP keeps the switch from dropping its privileges")
-    os.setresuid(uid, uid, own)
+    os.setresuid(uid, uid, own_uid)
     try:
         ptrace.request(ptrace.SEIZE, pid, 0, _OPTIONS)
     finally:
-        os.setresuid(own, own, own)
+        os.setresuid(own_uid, own_uid, own_uid)
 
 
 class Tracer:
@@ -60,15 +63,14 @@ class Tracer:
     def __init__(self, link: socket.socket) -> None:
         self._link, self._linked = link, True
         self._results: socket.socket | None = None
-        #: The serial number of the last installation.
+        #: The serial number of the last request to install a descriptor.
         self._installed = 0
         self._stops, self._calls = Stops(self._on_gone), OpenCalls()
         #: The calls that have not been sent to the worker yet.
         self._unsent: deque[HeldCall] = deque()
         #: The time at which to park each stopped call, earliest first.
         self._park_at: dict[HeldCall, float] = {}
-        #: The real last argument of each thread whose call is being repeated with PROCEED_MARK, which the filter lets
-        #: through.
+        #: The real last argument of each thread that repeats its call with PROCEED_MARK, which the filter lets pass.
         self._marked: dict[int, int] = {}
         self._children = signalfd.block_all(signal.SIGCHLD)
         self._poll = select.poll()

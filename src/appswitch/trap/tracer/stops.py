@@ -13,11 +13,7 @@ _PEEK = os.WEXITED | os.WSTOPPED | os.WNOWAIT | ptrace.WALL
 
 
 class Stops:
-    """The stream of stops. `on_gone` is called for a thread that has exited, or has executed another program.
-
-    That happens before the thread is reaped. Afterwards any process could reuse its id, and a worker must not mistake
-    that process for the caller.
-    """
+    """Calls `on_gone` for a thread that has exited or called exec, before it is reaped and its id can be reused."""
 
     def __init__(self, on_gone: Callable[[int], None]) -> None:
         self._on_gone = on_gone
@@ -25,9 +21,7 @@ class Stops:
         self._deferred: deque[tuple[int, int]] = deque()
 
     def next(self) -> tuple[int, int] | None:
-        """Return a stopped thread and its stop code, or None, without waiting. Raises ChildProcessError if none is
-        left.
-        """
+        """Return a stopped thread and its stop code, or None. Raises ChildProcessError if no thread is left."""
         if self._deferred:
             return self._deferred.popleft()
         while (event := self._take(os.WNOHANG)) is not None:
@@ -38,8 +32,7 @@ class Stops:
     def next_of(self, tid: int, *, will_resume: bool) -> int:
         """Wait for this thread to stop, and return the code. Raises ProcessLookupError if it is gone.
 
-        If the caller `will_resume` the thread before the next wait, the report need not be consumed, which saves a
-        call.
+        If the caller `will_resume` it before the next wait, the report need not be consumed, which saves a system call.
         """
         for deferred in self._deferred:
             if deferred[0] == tid:

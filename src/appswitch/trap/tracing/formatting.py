@@ -46,9 +46,7 @@ _MAX_HEX_BYTES = 16
 
 
 def call_text(call: Call, given: bytes, written: bytes, name_of: NameLookup) -> str:
-    """Format a call with its arguments. `given` is the data that it points to, and `written` the data returned
-    there.
-    """
+    """Format a call with its arguments. `given` is the data that it points to, and `written` what it got back."""
     name = NAMES.get(call.nr, f"syscall {call.nr}")
     parts = [str(as_int(call.a0))]
     if name in ("connect", "bind"):
@@ -74,7 +72,6 @@ def call_text(call: Call, given: bytes, written: bytes, name_of: NameLookup) -> 
 
 
 def error_text(code: int) -> str:
-    """Format the result of a call that fails with this errno."""
     return f"-1 {errno.errorcode.get(code, code)} ({os.strerror(code)})"
 
 

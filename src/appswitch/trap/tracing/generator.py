@@ -1,4 +1,4 @@
-"""Wraps a program's generator, so that every answer, immediate or delayed, becomes a line of the trace."""
+"""Implements `run --trace`: wraps a program's `Generator` (its source of trapped calls), and logs every answer."""
 
 from __future__ import annotations
 
@@ -50,8 +50,6 @@ class _OpenCall:
 
 
 class TracingGenerator:
-    """A `Generator` that wraps the program's current one and writes its calls to a sink."""
-
     def __init__(self, program: TrappedProgram, worker: Worker, sink: Sink) -> None:
         self._program = program
         self._inner = inner = program.generator
@@ -154,7 +152,6 @@ class TracingGenerator:
     # explaining a connect() ---------------------------------------------------------------------------
 
     def _explain_connect(self, entry: _OpenCall, code: int) -> str:
-        """Return a short explanation of a connect()'s result."""
         address = formatting.address_of(entry.given)
         if address is None or code in _UNDECIDED:
             return ""
@@ -213,7 +210,7 @@ class TracingGenerator:
             release(sock)
 
     def _instance_by_other_end(self, end: End) -> int:
-        """Return the program that has the other end, or 0 if it has not accepted yet or another worker serves it."""
+        """Return the number of the program that accepted this connection, or 0 if none of this worker's has yet."""
         for other in self._worker.ends.latest(_MAX_VALUE_SIZE):
             if other.server and other.peer == end.local and other.local == end.peer:
                 return other.program
@@ -228,7 +225,6 @@ class TracingGenerator:
 
 
 def _read_argument(call: Call) -> bytes:
-    """Read the data that a call points to, if the trace shows it."""
     if call.nr in formatting.TAKES_ADDRESS:
         address, length = call.a1, min(as_int(call.a2), sockaddr.MAX_SIZE)
     elif call.nr == formatting.SETSOCKOPT:

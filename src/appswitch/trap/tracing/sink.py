@@ -23,7 +23,6 @@ class Sink:
         self._write, self._close = _writer(fd)
 
     def write(self, line: str) -> None:
-        """Write a line, or count it as lost."""
         notice = f"... {self.lost} lines lost\n" if self.lost else ""
         if self._send(f"{notice}{line}\n".encode(errors="backslashreplace")):
             self.lost = 0

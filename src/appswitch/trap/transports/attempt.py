@@ -1,4 +1,7 @@
-"""One connect() in progress: the caller's socket, and the operations that replace it with another."""
+"""One trapped connect() in progress: the caller's socket, and the operations that replace it with another.
+
+An `End` is the worker's record of a connected socket, and a `Note` has a connection's virtual addresses.
+"""
 
 from __future__ import annotations
 
@@ -48,10 +51,9 @@ _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 
 
 class Attempt:
-    """One connect() call. It owns `sock`, our copy of the caller's socket, until the end of a `with` block.
+    """One connect() call. It owns `sock`, our copy of the caller's descriptor `number`, until its `with` block ends.
 
-    `examine` fills in what is known about the socket, `describe` the `flags`, and `find_registrations` the epoll items
-    in `registered`. The remaining attributes describe the chosen destination.
+    `examine` fills in the socket's details, `describe` its `flags`, and `find_registrations` its epolls (`registered`).
     """
 
     reach: Reach  # the routing decision, if it leads to a service
@@ -72,7 +74,7 @@ class Attempt:
         self.previous_end: End | None = None  # set if an earlier connect() installed this socket
         self.dual = False  # whether the server listens on IPv6 and also accepts IPv4
         self.window: bytes | None = None  # the SO_RCVBUF of the server's listener, if it has set one
-        #: The socket on which the compiled core has started a remote connect, and the unsent rest of the header.
+        #: The socket on which the worker's C fast path has started a remote connect, and the unsent rest of the header.
         self.started_remote: tuple[_socket.socket, bytes] | None = None
         self.flags = -1
         self._description = b""
@@ -125,8 +127,8 @@ class Attempt:
     def bound_source(self, destination: bytes) -> bytes:
         """Return the address that the program bound, if the destination shares its virtual IP, and otherwise b""."""
         address = pack(self.bound_address.split("%")[0])
-        own = is_loopback(destination) or destination == self.program.identity.vip
-        return address if own and not is_any(address) else b""
+        is_own_vip = is_loopback(destination) or destination == self.program.identity.vip
+        return address if is_own_vip and not is_any(address) else b""
 
     def source_name(self, source: bytes) -> tuple[bytes, int]:
         """Return the client's address as both sides will see it, with its bound port or else a virtual one."""
@@ -168,7 +170,7 @@ class Attempt:
     def register_end(
         self, cookie: int, kind: int, note: Note, options: Options, *, in_progress: bool, connected: bool = True
     ) -> End:
-        """Register the client's end with its virtual addresses. `connected` is passed to `Ends.add`."""
+        """Record the client's socket. Unless `connected`, a restarted worker will treat it as closed."""
         end = End(
             cookie,
             self.program.number,
@@ -201,20 +203,17 @@ class Attempt:
         return partial(self.worker.flows.ended, self.program.number, self.reach, transport, self.started_at)
 
     def find_registrations(self) -> bool:
-        """Find the epolls that have the caller's socket, for `swap`. Returns False if a registration cannot be
-        moved.
-        """
+        """Find the epolls that have the caller's socket, for `swap`. Return False if one cannot be updated."""
         release_items(self.registered)
         registrations = self.program.epolls.movable(self.call, self.number, self.sock.fileno())
         self.registered = registrations or []
         return registrations is not None
 
     def swap(self, ours: _socket.socket) -> bool:
-        """Replace the old socket with `ours` at all its descriptor numbers in the calling process, and in its epolls.
+        """Replace the old socket with `ours` in the calling process and its epolls, and close our copy of it.
 
-        Closes our copy of the old socket. Returns False, and changes nothing, if another process also has the old
-        socket, if an epoll cannot be updated, or if the call was cancelled: a program that handles EINTR must see its
-        connection still in progress.
+        Returns False, and changes nothing, if another process also has it, if an epoll cannot be updated, or if the
+        call was cancelled: a program that handles EINTR must see its connection still in progress.
         """
         # Update the epolls first, so that they have one of the two sockets even if the worker dies here.
         for epoll_fd, item in self.registered:
@@ -251,11 +250,7 @@ class Attempt:
         return self.worker.last_reference.close_and_check(self.sock.fileno())
 
     def exchange(self, new: _socket.socket) -> None:
-        """Replace the old socket with the TCP socket `new`, at all its numbers in the calling process and in its
-        epolls.
-
-        Closes our copy of the old socket if that is native.
-        """
+        """Like `swap`, for a TCP socket, but unconditionally. Closes our copy of the old socket only if `is_native`."""
         program, call, ours = self.program, self.call, new.fileno()
         if not self.is_native:
             program.exchange(call, self.number, self.sock.fileno(), ours)
@@ -277,19 +272,17 @@ class Attempt:
 
 
 def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> Flow:
-    """Return a connect's flow record as far as it is known without an instance."""
     vip, _ = where(program.identity, destination)
     name = next(iter(worker.table.names_of(vip) or ()), None)
     return Flow(program.identity.label, program.number, name, unpack(destination), port, IPPROTO_TCP)
 
 
 def loopback_address(family: int, port: int, *, v4: bool, to_v6: bool = False) -> bytes:
-    """Return a loopback sockaddr for a native socket. With `to_v6` it is the IPv4 address of the IPv6 acceptor."""
+    """Return a loopback sockaddr. `to_v6` selects the IPv4-mapped address at which the worker's IPv6 listener is."""
     return sockaddr.encode(family, _MAPPED_LOOPBACK if to_v6 else LOOPBACK4 if v4 else LOOPBACK6, port)
 
 
 def raw_connect(fd: int, address: bytes) -> int:
-    """Call connect() with a raw address. Returns the errno, or 0."""
     try:
         libc.call("connect", fd, address, len(address))
     except OSError as error:

@@ -1,11 +1,11 @@
-"""A connect() that the worker completes on a socket of its own, while the program holds a `linux.placeholder`.
+"""A connect() that the worker completes on its own socket, while the program holds a *placeholder* in SYN_SENT.
 
     PENDING ──succeed──> READY ──the program asks for the result──> it gets the real socket
-       │ fail              └────it writes, or does not ask────────> the gateway process splices the two
+       │ fail              └────it writes, or does not ask────────> the gateway process forwards data ("splices")
        └──> FAILED: poll reports an error, and SO_ERROR or the next connect() gives the errno
 
-A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask
-for the result of a non-blocking one: getsockopt(SO_ERROR), and another connect().
+A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask for
+the result of a non-blocking one: getsockopt(SO_ERROR), and another connect().
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class BackgroundState(Enum):
 
 
 class BackgroundConnect(DetachedConnect):
-    """One background connect. It owns `peer`, the worker's side of the placeholder."""
+    """One background connect. It owns `peer`, the worker's side of the placeholder. `port` is the placeholder's."""
 
     def __init__(
         self, worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, port: int, peer: _socket.socket
@@ -150,9 +150,7 @@ class BackgroundConnect(DetachedConnect):
         self._resume_calls()
 
     def splice(self) -> None:
-        """If the connection is ready, leave the placeholder with the program, and have the gateway process splice
-        it.
-        """
+        """If READY, leave the placeholder with the program, and have the gateway process forward its data."""
         if self.state is not BackgroundState.READY or self._real is None:
             return
         if handoff.poll_now(self._peer.fileno()) & select.POLLRDHUP and not _has_data(self._peer):
@@ -214,7 +212,7 @@ class BackgroundConnect(DetachedConnect):
         return False
 
     def _hand_over(self, attempt: Attempt, *, connects: bool = False) -> End | None:
-        """Replace the placeholder with the real socket, and return its end. Returns None if it is too late for that."""
+        """Swap in the real socket and return its record, or None if too late. `connects`: the call is connect()."""
         real, old = self._real, self.end
         assert real is not None
         if handoff.poll_now(self._peer.fileno()) or (self._readers | self._finder.readers()) - {attempt.call.tid}:

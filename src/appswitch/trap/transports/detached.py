@@ -16,7 +16,7 @@ from appswitch.trap.worker import Worker
 
 
 class DetachedConnect(ABC):
-    """A detached connect. The code that connects sets `abort`, and finally calls either `succeed` or `fail` once."""
+    """The code that connects sets `abort`, then calls `succeed` or `fail` once. `end` has the virtual addresses."""
 
     def __init__(self, worker: Worker, program: TrappedProgram, end: End) -> None:
         self.worker, self.program, self.end = worker, program, end

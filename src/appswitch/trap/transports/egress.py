@@ -1,6 +1,4 @@
-"""Connects to an address outside AppSwitch, with a socket of the host's network or, for a container, of its
-engine's.
-"""
+"""Connects to an address outside AppSwitch, with a socket of the host's network, or of a container's engine network."""
 
 from __future__ import annotations
 
@@ -54,10 +52,10 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
         if not nonblocking:
             fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
         attempt.exchange(new)
-        real, source_port = new.getsockname()[:2]
+        real_address, source_port = new.getsockname()[:2]
         source = program.identity.source_for(destination)
         if program.engine is not None and (program.engine.container.engine_first or is_loopback(destination)):
-            source = pack(real.partition("%")[0])
+            source = pack(real_address.partition("%")[0])  # the container sees its real address, not a virtual IP
         note = Note(EGRESS, source, source_port, destination, port)
         attempt.register_end(cookie_of(new), EGRESS, note, {}, in_progress=False)
         worker.counters.add("egress")

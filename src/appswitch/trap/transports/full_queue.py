@@ -1,4 +1,8 @@
-"""Handles a connect() to a server whose accept queue is full. As in the kernel, it waits for space (listen(2))."""
+"""Handles a trapped connect() to a server whose accept queue is full. As in the kernel, it waits for space.
+
+A connection is queued by a *carrier*, a Unix connection to the listener that passes the server's socket and a `Note`
+with the virtual addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server.
+"""
 
 from __future__ import annotations
 
@@ -24,10 +28,9 @@ from appswitch.trap.worker import Worker
 
 
 def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) -> None:
-    """Give the caller a Unix socket that looks like it is connecting, and park the call or answer EINPROGRESS.
+    """Give the caller a Unix socket that looks like it is connecting, and leave the call blocked or answer EINPROGRESS.
 
-    If the socket must stay TCP, a non-blocking connect() succeeds immediately while its connection waits, and a
-    blocking one is restarted by `retry`.
+    If it must stay TCP, a non-blocking connect() succeeds while its connection waits; `retry` restarts a blocking one.
     """
     worker = attempt.worker
     nonblocking = bool(attempt.describe() & os.O_NONBLOCK)
@@ -115,7 +118,7 @@ class QueuedConnect:
         if ours < 0:
             self._finish(errno.ECONNABORTED)
             return
-        with socket.socket(fileno=ours) as end:
+        with socket.socket(fileno=ours) as client:
             try:
                 carrier = handoff.open_carrier(self._row.listener)
             except BlockingIOError:
@@ -125,11 +128,11 @@ class QueuedConnect:
                 self._finish(errno.ECONNREFUSED)  # poll() reports an error and a hang-up
                 return
             try:
-                while self._theirs.recv(1 << 16, socket.MSG_DONTWAIT):
+                while self._theirs.recv(1 << 16, socket.MSG_DONTWAIT):  # discard the filler of `_connecting_pair`
                     pass
             except BlockingIOError:
                 pass
-            self._worker.buffers.apply(end)
+            self._worker.buffers.apply(client)
         handoff.send(carrier, self._theirs.fileno(), self._note)
         self._worker.counters.add("unix")
         self._finish(0)
@@ -157,8 +160,6 @@ def put(worker: Worker, row: Service, end: int, note: Note) -> None:
 
 
 class _DeferredDelivery:
-    """Delivers the server's socket as soon as the queue has space."""
-
     def __init__(self, worker: Worker, row: Service) -> None:
         self._worker = worker
         self._row = row

@@ -123,9 +123,7 @@ class GatewayConnect(GatewayDialer):
         self._record(self._flow.abandoned())
 
     def _check_policy(self) -> int:
-        """Check the policy again, and return an errno or 0. `--cut` cannot see a socket that the program lacks so
-        far.
-        """
+        """Return EACCES if a new policy denies this, or 0. `--cut` misses a socket that no program has yet."""
         access, (destination, port) = self._worker.table.policy.access(), self._connect.end.peer
         verdict = access.verdict(access.party(self._connect.program.identity), outsider(destination), port, TCP)
         if not verdict.allowed:
@@ -133,8 +131,8 @@ class GatewayConnect(GatewayDialer):
         return 0 if verdict.allowed else errno.EACCES
 
     def _deny(self, rule: str) -> None:
-        identity, to = self._connect.program.identity, self._connect.end.peer
-        self._worker.flows.denied(identity, OUTSIDE, to, rule, self._flow, self._flow_started_at)
+        identity, destination = self._connect.program.identity, self._connect.end.peer
+        self._worker.flows.denied(identity, OUTSIDE, destination, rule, self._flow, self._flow_started_at)
 
     def _record(self, flow: Flow) -> None:
         self._worker.flows.add(flow, self._flow_started_at)

@@ -13,8 +13,6 @@ T = TypeVar("T")
 
 
 class OfferResult(NamedTuple, Generic[T]):
-    """How `offer` ended."""
-
     #: The instance that took the connection, and what `hand_over` returned for it.
     taken: tuple[Service, T] | None
     #: The instances whose accept queues were full.
@@ -29,10 +27,7 @@ def offer(
     hand_over: Callable[[Service], T],
     refusals: tuple[type[OSError], ...] = (OSError,),
 ) -> OfferResult[T]:
-    """Call `hand_over` for each instance until it succeeds, or until the next instance is remote.
-
-    `hand_over` raises BlockingIOError if the accept queue is full, and one of `refusals` if the listener is closed.
-    """
+    """Try `hand_over` up to the first remote instance. It raises BlockingIOError if full, `refusals` if closed."""
     full: list[Service] = []
     for index, row in enumerate(ordered):
         if full and row.state == STALLED != full[0].state:

@@ -1,8 +1,9 @@
-"""Connects to an instance on another host.
+"""Carries out a trapped connect() to a service instance (`row`) on another host.
 
-A socket of this host's network replaces the caller's. It first sends a header with the client's identity
-(`appswitch.header`), and the program's data then goes directly to the other host. If an instance fails, the same socket
-is connected to the next one (`remote_connect`), even after the program has received it.
+A socket of this host's network replaces the caller's. It first sends a header with the client's identity, and the
+program's data then goes directly to the other host. If an instance fails, a `dialer` connects the same socket to the
+next one, even after the program has received it. An `End` is the worker's record of that socket. The *compiled core* is
+the worker's C fast path, which starts common connects and leaves the difficult ones to this file.
 """
 
 from __future__ import annotations
@@ -91,7 +92,7 @@ def _fallback_targets(attempt: Attempt) -> dict[Service, Address]:
     return {
         row: (address, port)
         for address, port, decision in upcoming
-        if type(decision) is Reach and decision.source == attempt.reach.source  # an Audited one would not be recorded
+        if type(decision) is Reach and decision.source == attempt.reach.source  # a subclass needs an audit record
         for row in decision.instances
     }
 
@@ -119,7 +120,7 @@ def dial(
     started_at: int,
     transport: str = "remote",
 ) -> None:
-    """Like `connect`, for a connect() that already runs in the background."""
+    """Like `connect_remote`, for a connect() that already runs in the background."""
     worker, end, server = connect.worker, connect.end, (reach.destination, port)
     party = worker.table.policy.access().party(connect.program.identity)
     dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
@@ -187,7 +188,7 @@ def take_over(worker: Worker, handshake: Handshake) -> None:
 
 
 def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
-    """Return a dialer for an escalated handshake, and track it if further instances remain."""
+    """Return a dialer for a handshake of the compiled core, and track it if further instances remain."""
     program, call, end = handshake.program, handshake.call, handshake.end
     dialer = resumed(worker, program, handshake.reach, handshake.rows, end, handshake.timestamp, handshake.started)
     if handshake.waiter is None:
@@ -259,10 +260,7 @@ def _wait(
     sock: _socket.socket,
     done: Callable[[int, _socket.socket], None],
 ) -> WaitingCall:
-    """Park a call until a connect on the program's socket finishes, and then call `done` with the errno and a copy.
-
-    If the call is interrupted, the outcome is left for the next call.
-    """
+    """Block a call until the connect ends, then call `done(errno, socket)`. If interrupted, keep the outcome."""
     ours = _copy(dialer, sock)
     waiting = dialer.waiting = worker.pending.park(program, call)
     outcome: int | None = None
@@ -335,10 +333,9 @@ class _BackgroundDial:
 def answer_error(
     worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, answer: Callable[[int], None]
 ) -> bool:
-    """Answer getsockopt(SO_ERROR), after failing over from an instance that has failed.
+    """Answer getsockopt(SO_ERROR) after any failover. Return False if the kernel's own answer is correct.
 
-    If the next instance takes longer than FAILOVER_GRACE, the answer is 0, and the program's first read or write waits
-    for the outcome. Returns False if the kernel's own answer is correct.
+    If the next instance takes longer than FAILOVER_GRACE, the answer is 0, and the first read or write waits instead.
     """
     cookie = cookie_of(sock)
     dialer = worker.remote_connects.get(cookie)
@@ -377,7 +374,7 @@ def answer_error(
 def _move_to_background(
     worker: Worker, program: TrappedProgram, call: Call, cookie: int, dialer: RemoteConnect
 ) -> None:
-    """Give the program a placeholder, because it is about to use its socket and would see later failovers' errors."""
+    """Give the program a stand-in socket, because it is about to use its own and would see later failovers' errors."""
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         if attempt.examine() and attempt.cookie == cookie and (end := attempt.previous_end) is not None:
             connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
@@ -391,7 +388,6 @@ def _copy(dialer: RemoteConnect, sock: _socket.socket) -> _socket.socket:
 
 
 def _settle(worker: Worker, cookie: int, sock: _socket.socket, dialer: RemoteConnect) -> None:
-    """Stop tracking a connect that has finished."""
     if is_connecting(sock):
         return
     worker.remote_connects.forget(cookie)

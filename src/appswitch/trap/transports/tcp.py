@@ -30,10 +30,7 @@ DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
 
 @functools.cache
 def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], bytes]:
-    """Return an acceptor's key in `TrappedProgram.acceptors`, and its address for a socket of this family.
-
-    `v4` means that the destination is IPv4. `dual` means that the server listens on IPv6, and expects such a socket.
-    """
+    """Return an acceptor's key and sockaddr. `v4`: the destination is IPv4. `dual`: the server listens on IPv6."""
     to_v6 = v4 and dual
     return (int(AF_INET6 if to_v6 or not v4 else AF_INET), v4), loopback_address(
         family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6

@@ -1,4 +1,4 @@
-"""Connects two programs of one host with a Unix stream pair, which is several times faster than TCP."""
+"""Carries out a trapped connect() between two programs of one host with a Unix pair, several times faster than TCP."""
 
 from __future__ import annotations
 
@@ -56,10 +56,9 @@ def is_possible(attempt: Attempt, service_transport: str) -> bool:
 
 
 def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = False) -> None:
-    """Create a pair, install one end in the caller, deliver the other, and answer.
+    """Create a pair, install `ours` in the caller, deliver `theirs` (to the accept queue if `queued`), and answer.
 
-    `queued` means that the server's end goes into the listener's queue. Neither end has a name, so recvfrom(2) reports
-    none, as over TCP. A socket accepted directly from the Unix listener would have that listener's name.
+    Both are nameless, so recvfrom(2) reports no name, as over TCP. An accepted socket would have its listener's name.
     """
     worker = attempt.worker
     ours, theirs = _socket.socketpair(socket.AF_UNIX, SOCK_STREAM)
@@ -95,7 +94,7 @@ def _install(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
     worker = attempt.worker
     worker.buffers.apply(ours)
     emulated = copy_options(attempt.options(), ours)
-    # Register the end before the program has it.
+    # Record the socket and its virtual addresses (`note`) before the program has it.
     end = attempt.register_end(cookie_of(ours), UNIX, note, emulated, in_progress=True, connected=False)
     swapped = False
     try:
