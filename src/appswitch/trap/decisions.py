@@ -25,9 +25,8 @@ class Decisions:
     def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision | Translate:
         """Return the decision for a connect, from the cache if possible.
 
-        An entry outlives a table version if none of the `addresses` that it depends on has changed since
-        (`generation`). Unless `virtual` is None, it also depends on whether the destination still counts as a virtual
-        IP.
+        An entry outlives a table version if none of its `addresses` has changed since (`generation`). Unless `virtual`
+        is None, the entry also depends on whether the destination still counts as a virtual IP.
         """
         version = self._table.version()
         key = (program.number, destination, port)

@@ -38,11 +38,11 @@ class LiveEnds:
             if end.kind == TCP:
                 by_program[end.program].add(end.cookie)
         chosen = self._sweep.choose(
-            {number: end_cookies for number, end_cookies in by_program.items() if number in self._programs}
+            {number: tcp_ends for number, tcp_ends in by_program.items() if number in self._programs}
         )
-        for number, end_cookies in by_program.items():
+        for number, tcp_ends in by_program.items():
             if number in self._programs and number not in chosen:
-                live |= end_cookies
+                live |= tcp_ends
                 continue
             live |= self._accepted.cookies(number)
             if number in chosen:

@@ -149,10 +149,8 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
     if ring is None or listener.row.state != "up":
         return size, None
     program = worker.programs.get(listener.row.program)
-    container_network = (
-        None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
-    )
-    header = verify(data[:size], ring, listener.row, listener.windows, container_network)
+    netns = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
+    header = verify(data[:size], ring, listener.row, listener.windows, netns)
     check_source(worker.table, source, header.party)
     return size, header
 

@@ -21,8 +21,7 @@ def deliver(
 ) -> list[Service] | None:
     """Offer the socket to the instances in order. If one takes it, close it here and return None.
 
-    Otherwise return those whose queues are full; the rest are closed. `note_for` gives the addresses that a server
-    sees.
+    Otherwise return those whose queues are full; the rest are closed. `note_for` gives the virtual addresses.
     """
     taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
     if taken is None:
