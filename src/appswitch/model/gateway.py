@@ -55,7 +55,6 @@ class Gateway(NamedTuple):
     datagrams: PeerEndpoint | None = None
 
     def allows(self, uid: int, name: str | None) -> bool:
-        """Return whether this user may publish this name at the gateway."""
         return any(uid == user and fnmatchcase(name or "", pattern) for user, pattern in self.publishers)
 
     @property

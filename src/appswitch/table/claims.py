@@ -6,7 +6,7 @@ Claims to one address can conflict. On each change, `model.claims.settle` *admit
     claims    virtual IP + host ID -> [host, [[name, uid, derived, open, stamp], ...]]
     owners    virtual IP -> [barred claims, admitted names]
     names     name -> [[stamp, host, virtual IP], ...], earliest first
-    meta      the latest stamp, this host's name, the name for which claims were last settled, and the epoch
+    meta      the latest stamp, this host's name, the name for which claims were last settled, and `epoch`
 """
 
 from __future__ import annotations

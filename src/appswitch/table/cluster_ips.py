@@ -17,8 +17,6 @@ _BATCH_SIZE = 64
 
 
 class ClusterIps:
-    """The ClusterIP database in the LMDB environment of a `Table`."""
-
     def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations
         self.database = open_new_database(env, b"cluster-ips", create=create)

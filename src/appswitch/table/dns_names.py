@@ -22,8 +22,6 @@ _FILE = "dns-names-1"  # the number is the format version
 
 
 class DnsNameWriter:
-    """Appends to the ring in the table's `directory`."""
-
     def __init__(self, directory: str) -> None:
         try:
             with open(os.open(f"{directory}/{_FILE}", os.O_RDWR | os.O_CREAT, 0o600), "r+b") as file:

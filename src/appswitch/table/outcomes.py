@@ -1,4 +1,4 @@
-"""Records the outcome of a connection: its flow, its counter and, if policy denied or audited it, a `denials` entry."""
+"""Records the outcome of a connection: its flow (for `appswitch flows`), its counter, and any denial or audit entry."""
 
 from __future__ import annotations
 

@@ -50,10 +50,10 @@ class Routes:
         table, client = self._table, caller.identity
         vip, visible_address = where(client, address)
         rows, vip_exists = table.lookup(vip, port, client=client)
-        if vip == client.vip:
+        if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
             rows = table.sandboxes.visible(client, caller.container, rows, visible_address)
         destination = self.lookup(caller, address, port, TCP, list(filter(is_live, rows)), known=vip_exists)
-        if destination.target is not None:
+        if destination.target is not None:  # a sandbox's address: use that sandbox's listeners
             rows = table.lookup(destination.target.vip, port, client=client)[0]
             destination = destination._replace(
                 rows=[row for row in filter(is_live, rows) if table.sandboxes.owns(destination.target, row)]
@@ -72,7 +72,7 @@ class Routes:
             and cluster_ip.applies_to(destination.own)
             and (service := table.cluster_ips.get(address, port))
         ):
-            return Translate(service, decision), dependencies
+            return Translate(service, decision), dependencies  # a Kubernetes ClusterIP: the caller picks an endpoint
         return decision, dependencies
 
     def lookup(

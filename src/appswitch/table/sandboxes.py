@@ -62,12 +62,10 @@ class SandboxTable:
         return sandbox.sandbox_at(self._with_prefix(_ADDRESS + address), address, viewer)
 
     def addresses(self, txn: Any) -> set[bytes]:
-        """Return the addresses of all sandboxes."""
         keys = txn.cursor(self.database).iternext(values=False)
         return {key[1:17] for key in takewhile(lambda key: key.startswith(_ADDRESS), keys)}
 
     def under(self, vip: bytes) -> list[Sandbox]:
-        """Return the sandboxes with this virtual IP."""
         return self._with_prefix(_VIP + vip)
 
     def with_alias(self, alias: str) -> list[Sandbox]:

@@ -264,7 +264,6 @@ class Table:
         return keys
 
     def service(self, key: bytes) -> Service | None:
-        """Return the row of any host that has this key, or None."""
         with self._env.begin() as txn:
             value = txn.get(key, db=self._services)
             return None if value is None else decode_service(value)

@@ -17,7 +17,7 @@ _AUTHORITY = b"authority"
 
 
 class TrustTable:
-    """The trust database in a `Table`'s LMDB environment. Only the router writes it, and only if trust is enforced."""
+    """Only the router (the process that talks to other hosts) writes this, and only if trust is enforced."""
 
     def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
         self._env, self._writer, self._generations = env, writer, generations

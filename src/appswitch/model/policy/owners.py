@@ -38,7 +38,6 @@ class Owner(NamedTuple):
 
     @classmethod
     def from_fields(cls, fields: Sequence[Any]) -> Owner:
-        """Rebuild an entry from its serialized nested tuples."""
         names, networks, tags, gateway, by, line = fields
         return cls(names, networks, tags, gateway, by and Selector(*by), line)
 
@@ -174,7 +173,6 @@ class Owners:
         return Verdict(False, text, line=covering[0].line)
 
     def _describe_reservation(self, covering: Sequence[Owner]) -> str:
-        """Describe for whom the first entry reserves a claim."""
         by = covering[0].by
         parts = () if by is None else (("user", by.users), ("host", by.hosts))
         grantees = " on ".join(

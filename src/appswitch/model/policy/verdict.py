@@ -1,4 +1,7 @@
-"""Decides whether a client may connect to a server. Workers, the relay and gateways all use this decision. Pure."""
+"""Decides whether a client may connect to a server. Workers, the relay and gateways all use this decision. Pure.
+
+A `Party` is either side. By the *group rule*, programs may connect only if their `group` tags agree.
+"""
 
 from __future__ import annotations
 
