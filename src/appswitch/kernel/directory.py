@@ -47,11 +47,9 @@ class BackendDirectory:
     def refresh(self, node: LocalNode) -> set[Instance]:
         """Reload the backends. Return the instances that were added or removed, or have a different gate."""
         gates = self._hooks.gates().items()
-        local_backends = {
-            gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE
-        }
+        local = {gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE}
         crosses_hosts = not self._table.policy.owners()
-        current = {("", instance): backend for instance, backend in local_backends.items()} | self._remote_backends(
+        current = {("", instance): backend for instance, backend in local.items()} | self._remote_backends(
             crosses_hosts
         )
         for instance, backend in list(current.items()):
@@ -62,7 +60,7 @@ class BackendDirectory:
                 except OSError:  # the map is full, so a worker makes these connections
                     del current[instance]
         with suppress(OSError):  # the table is full, so other hosts use the fallback
-            self._publish(local_backends if crosses_hosts else {}, node)
+            self._publish(local if crosses_hosts else {}, node)
         before, self.backends = self.backends, current
         ids = ({instance: backend.id for instance, backend in backends.items()} for backends in (before, current))
         return {instance for instance, _ in next(ids).items() ^ next(ids).items()}

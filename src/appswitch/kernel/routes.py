@@ -95,10 +95,9 @@ def _fits_option(client: Identity, destination: bytes) -> bool:
 def for_other_addresses(
     client: Identity, access: Access, virtual: Sequence[Span], routed: Iterable[Span], *, egress: str
 ) -> RouteEntries:
-    """Return the routes for all remaining addresses: ordered ranges, of which the first match decides.
+    """Return ordered ranges for all remaining addresses; the first match decides, as `model.routing.route` would.
 
-    They must agree with `model.routing.route`. `virtual` lists the addresses that only switches assign, starting with
-    the virtual range. `routed` lists the host's own networks.
+    `virtual` has the addresses that only switches assign, the virtual range first. `routed` has the host's networks.
     """
     ranges = list(_ranges(client, access, virtual, routed, egress))
     if len(ranges) > MAX_RANGES:

@@ -127,10 +127,7 @@ def open_carrier(listener: str) -> _socket.socket:
 
 
 def reset_unless_accepted(client: _socket.socket, note: Note) -> Note:
-    """Make the client see a reset, as with TCP, if the listener is closed before it accepts. Return the note to send.
-
-    This sends a marker byte, because closing a Unix socket with unread data resets its peer.
-    """
+    """Send a marker byte, so that closing the listener before accept() resets the client. Return the note to send."""
     client.send(b"\0")
     return note._replace(marker=1)
 

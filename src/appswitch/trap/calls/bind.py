@@ -127,10 +127,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
 
 
 def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
-    """Bind port 53 of all addresses, although the switch's resolver has it on loopback. Returns the errno or 0.
-
-    The resolver's sockets have SO_REUSEADDR. This one has it only for the call, so it still excludes a second server.
-    """
+    """Bind 0.0.0.0:53 despite our loopback resolver, with SO_REUSEADDR for this call only. Return errno or 0."""
     address = raw[4:8] if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET else raw[8:24]
     if any(address) or sock.getsockopt(SOL_SOCKET, SO_REUSEADDR):
         return errno.EADDRINUSE

@@ -140,7 +140,6 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrow
 
 
 def c_int_buffer(length: int) -> ctypes.Array[ctypes.c_char]:
-    """Return a C int that the kernel can write to."""
     buffer = ctypes.create_string_buffer(4)
     buffer.raw = length.to_bytes(4, "little", signed=True)
     return buffer

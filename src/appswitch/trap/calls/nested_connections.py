@@ -39,9 +39,7 @@ def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed,
     else:
         code = _connect_nonblocking(sock, raw)
         if code in _IN_PROGRESS and not _is_nonblocking(sock):
-            code = _connect_nonblocking(
-                sock, raw
-            )  # a local connection is established by now, which a second call reports
+            code = _connect_nonblocking(sock, raw)  # a second call reports a local connection, established by now
             if code in _IN_PROGRESS:
                 _wait(worker, program, call, sock, _CONNECTED, connect, deadline)
                 return

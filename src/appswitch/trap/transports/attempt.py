@@ -187,7 +187,6 @@ class Attempt:
         return end
 
     def flow(self, destination: bytes, port: int) -> Flow:
-        """Return the flow record as far as it is known without an instance."""
         return flow_of(self.worker, self.program, destination, port)
 
     def record(self, flow: Flow) -> None:

@@ -18,10 +18,9 @@ _CANCELLED = (errno.ENOENT, errno.ESRCH)
 def swap(
     program: TrappedProgram, call: Call, description: bytes, ours: int, registered: list[tuple[int, epoll.EpollItem]]
 ) -> int:
-    """Install a Unix socket at the duplicates' numbers too, and return -1. Updated epolls are added to `registered`.
+    """Install `ours` at the duplicates' numbers too, add the updated epolls to `registered`, and return -1.
 
-    If another process has the old socket, or an epoll cannot be updated, the caller gets the old socket back, and a
-    copy of it is returned.
+    If another process has the old socket, or an epoll cannot be updated, restore the old socket and return a copy.
     """
     caller_pid = program.group(call.tid)
     replaced = caller_pid, as_int(call.a0)  # a tracer may not have replaced this one yet

@@ -81,10 +81,9 @@ def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note
 
 @contextlib.contextmanager
 def _window_of(acceptor: socket.socket, size: bytes | None) -> Iterator[None]:
-    """Make the handshake offer the window that matches the listener's SO_RCVBUF, if it has set one.
+    """Offer the window that matches the listener's SO_RCVBUF (`size`), if it has set one.
 
-    A client that was offered a large window builds segments that do not fit a small one later, and each of them then
-    waits for the persist timer.
+    Otherwise the client builds segments too large for a later, smaller window, and each waits for the persist timer.
     """
     if size is None:
         yield
