@@ -25,6 +25,7 @@ class AcceptQueue(NamedTuple):
     slow_until: float = -math.inf
 
     def after(self, length: int, accepts: int, now: float) -> AcceptQueue:
+        """Return the state after a new sample."""
         # Accepts are not counted if the listener was passed to another worker's program, so a shorter queue counts too.
         taken = max(accepts - self.accepts, self.length - length)
         moved_at = now if taken or not self.length else self.moved_at

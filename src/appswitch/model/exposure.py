@@ -29,6 +29,7 @@ class Exposure(NamedTuple):
     port: int
 
     def places(self) -> list[PublishedSocket]:
+        """Return the sockets of the host that this needs."""
         addresses = [self.address] if self.address else [ANY4, ANY6]
         return [PublishedSocket(address, self.host_port, self.port) for address in addresses]
 

@@ -33,6 +33,7 @@ class HealthState(NamedTuple):
     streak: int = 0
 
     def after(self, check: Check, *, passed: bool) -> HealthState:
+        """Return the health after one more result."""
         streak = max(self.streak, 0) + 1 if passed else min(self.streak, 0) - 1
         if streak >= (1 if self.state == STARTING else check.successes):
             return HealthState(UP, streak)

@@ -66,6 +66,7 @@ class SandboxTable:
         return {key[1:17] for key in takewhile(lambda key: key.startswith(_ADDRESS), keys)}
 
     def under(self, vip: bytes) -> list[Sandbox]:
+        """Return the sandboxes with this virtual IP."""
         return self._with_prefix(_VIP + vip)
 
     def with_alias(self, alias: str) -> list[Sandbox]:
