@@ -27,9 +27,7 @@ def _within(name: str, stem: str) -> bool:
 
 @dataclass(slots=True)
 class QueryGroup:
-    """A program's overlapping queries with the same first label. `suffix` is its first search domain (".x"), if
-    known.
-    """
+    """A program's queries with one first label. `suffix` is its first search domain, with a leading dot, or None."""
 
     suffix: str | None
     started_at: float
