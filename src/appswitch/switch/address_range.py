@@ -1,6 +1,6 @@
 """Chooses the range of virtual IPs: one that the host's own networks do not use, and that a whole cluster shares.
 
-A cluster's range is encoded in its label (cluster.token), so every host learns it from the token and saves it.
+A cluster's range is encoded in its label (its ID), so every host learns it from the join token and saves it.
 """
 
 from __future__ import annotations
@@ -13,8 +13,7 @@ from appswitch.linux import routes
 from appswitch.linux.routes import RoutedNetwork
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
-#: In order of preference: shared address space (RFC 6598), which Tailscale also uses; the benchmarking range (RFC
-#: 2544); and parts of the private ranges.
+#: By preference: shared address space (RFC 6598; Tailscale uses it too), benchmarking (RFC 2544), private ranges.
 _CANDIDATES = tuple(map(ipaddress.IPv4Network, (DEFAULT_RANGE, "198.18.0.0/15", "172.24.0.0/14", "10.192.0.0/10")))
 
 
@@ -39,7 +38,6 @@ def host_networks() -> list[RoutedNetwork]:
 
 
 def of_cluster(label: str) -> ipaddress.IPv4Network:
-    """Return the range of the cluster with this label."""
     return range_of(label) or _CANDIDATES[0]
 
 
@@ -58,10 +56,7 @@ def mismatch_warning(network: ipaddress.IPv4Network, label: str) -> str:
 def startup_note(
     network: ipaddress.IPv4Network, host_networks: Iterable[RoutedNetwork], *, explicit: bool, cluster: bool
 ) -> str:
-    """Return a note for the user about the range that a switch starts with, or "" if there is nothing to say.
-
-    `explicit` means that the user chose the range, and `cluster` that the switch is in one.
-    """
+    """Return a note for the user about the range, or "". `explicit` means that the user chose it."""
     host_networks = list(host_networks)
     if (conflict := overlap(network, host_networks)) is not None:
         other = first_free(host_networks)

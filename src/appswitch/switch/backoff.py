@@ -32,7 +32,7 @@ class Throttle:
 
 
 class RestartBackoff:
-    """Exponential backoff for the keeper or the supervisor.
+    """Exponential backoff for the two processes that restart each other: the keeper and the supervisor.
 
     A process has crashed if it exits before it is ready, or soon after. SIGKILL of a ready process comes from outside,
     so it is only throttled: an operator who keeps killing a healthy process must not stop the switch.

@@ -1,7 +1,11 @@
 """The switch's side of a container's `create`, `start`, `exec` and `kill`, requested by native/container/runc.c.
 
-Each request runs in its own short-lived fork of the supervisor, whose exit closes its descriptors. It asks the
-supervisor for an identity, as `appswitch run` does. An exec becomes one more program with the container's identity.
+Each request runs in a short-lived fork of the supervisor, whose exit closes its descriptors. It asks the supervisor for
+an identity, as `appswitch run` does. An exec becomes one more program with the container's identity.
+
+The *engine* is Docker, Podman or the like, and a *sandbox* the network namespace that it made. `init` is our helper
+that runs first in the container. A *native* container runs under runc without AppSwitch. A *plain* one has no
+appswitch.* label. With `engine_first`, it uses the engine's DNS and sees the engine's address as its own.
 """
 
 from __future__ import annotations
@@ -60,10 +64,7 @@ _DRAIN_POLL_INTERVAL, _DRAIN_GRACE = 0.05, 2.0
 
 
 class BundleNotes(NamedTuple):
-    """The state that `create` saves in the container's bundle for later commands.
-
-    `hosts` and `resolv_conf` are the paths of the container's own files, or "" where it keeps the engine's.
-    """
+    """What `create` saves for later commands. `hosts` and `resolv_conf` are paths, or "" to keep the engine's."""
 
     options: ContainerOptions
     first_fd: int
@@ -84,10 +85,7 @@ class BundleNotes(NamedTuple):
 
 
 def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
-    """Handle one request of the runtime on the connection `fd`.
-
-    `containers` are the programs that run in containers, and `egress` is the switch's default for `--egress`.
-    """
+    """Handle one request on the connection `fd`. `egress` is the switch's default for `--egress`."""
     runtime = socket.socket(fileno=fd)
     runtime.setblocking(True)
     problem, call = None, None
@@ -108,8 +106,6 @@ def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str)
 
 
 class _RuntimeCall:
-    """One invocation of the OCI runtime."""
-
     def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
         self._runtime, self._run_dir, self._containers, self._egress = runtime, run_dir, containers, egress
         #: The container's config.json, once it has been read.
@@ -132,7 +128,7 @@ class _RuntimeCall:
         bundle, pid = state.read(self._line, self._init.parent)
         config = self.config = _read(bundle / "config.json")
         document = json.loads((bundle / _NOTES_FILE).read_bytes())
-        if document is None:
+        if document is None:  # `create` left this container to runc
             self._run_runc([])
         elif (notes := BundleNotes.of(document)).mode.native:
             if self._line.command == "start":
@@ -179,7 +175,7 @@ class _RuntimeCall:
             path.write_bytes(original)  # Podman reads the capabilities of an exec from this file
 
     def _join_engines_namespace(self, config: Document) -> Document:
-        """Redirect `--network container:` to the engine's namespace. The engine names the process's, which is ours."""
+        """Redirect `--network container:X` from the namespace that we made for X to the one that the engine made."""
         if path := spec.network_path(config):
             for entry in self._containers:
                 with suppress(FileNotFoundError):
@@ -204,9 +200,7 @@ class _RuntimeCall:
         self._warn(pid, mode.warning)
 
     def _warn(self, pid: int, warning: str, *, logged: bool = False) -> None:
-        """Write a warning to the container's standard error, because engines show a runtime's output only on
-        failure.
-        """
+        """Write a warning to the container's stderr, because engines show a runtime's output only on failure."""
         if warning:
             if not logged:
                 log.warning("container %s: %s", self._line.container[:12], warning)
@@ -243,9 +237,11 @@ class _RuntimeCall:
             if notes.hosts:
                 # On a network that isolates its containers, a link can only use their own addresses.
                 linked = [] if any(attachment.isolated for attachment in attachments) else running
-                own = placement.hostname_address(container, registration["vip"])
-                others = {other.address: unpack(identity.vip) for identity, other in linked} | {address: own}
-                Path(notes.hosts).write_bytes(files.hosts_file(hosts, hostname, own, others))
+                own_address = placement.hostname_address(container, registration["vip"])
+                address_map = {other.address: unpack(identity.vip) for identity, other in linked} | {
+                    address: own_address
+                }
+                Path(notes.hosts).write_bytes(files.hosts_file(hosts, hostname, own_address, address_map))
             if notes.resolv_conf:
                 Path(notes.resolv_conf).write_bytes(
                     files.resolver_file(resolv_conf, registration["nameserver"], DOMAIN)
@@ -303,10 +299,7 @@ class _RuntimeCall:
     def _attach(
         self, to_init: socket.socket, config: Document, request: wire.Message, container: Container, engine: int
     ) -> wire.Message:
-        """Register the process at `to_init` as a program of the switch. Returns its registration with its pid.
-
-        `engine` is a socket in the engine's network namespace.
-        """
+        """Register the process at `to_init`, and return the reply with its pid. `engine` is a socket in its sandbox."""
         pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
@@ -365,9 +358,7 @@ def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[Bundl
 
 
 def _own_file(config: Document, destination: str, path: str, *, writable: bool) -> Document:
-    """Create an empty file to mount over the engine's, for `start` to fill. It is `writable` only if the engine's
-    is.
-    """
+    """Create an empty file to mount over the engine's, for `start` to fill. It is read-only if the engine's is."""
     engine_mount = spec.mount_at(config, destination)
     Path(path).write_bytes(b"")
     os.chmod(path, 0o644)

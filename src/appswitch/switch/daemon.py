@@ -1,4 +1,7 @@
-"""Starts a switch, in the foreground or the background, and ensures that a run directory has only one."""
+"""Starts a switch, in the foreground or the background, and ensures that a run directory has only one.
+
+Its first process, the *keeper*, holds the state that must survive a crash, and forks the *supervisor*, which serves.
+"""
 
 from __future__ import annotations
 
@@ -44,11 +47,7 @@ def check_address_space() -> None:
 
 
 def lock_run_dir(run_dir: RunDir, uid: int) -> int | None:
-    """Create the run directory, take its lock, and clear what a dead switch left there.
-
-    Returns the lock's descriptor, which the switch holds for its lifetime, or None if another switch has it. Raises
-    SwitchError if the directory cannot be used.
-    """
+    """Create, lock and clear the run directory. Return the lock, or None if a switch has it. Raises SwitchError."""
     while True:
         paths.prepare(run_dir, uid)
         try:
@@ -75,10 +74,7 @@ def lock_run_dir(run_dir: RunDir, uid: int) -> int | None:
 
 
 def serve(settings: Settings, lock: int, level: int, ready: Callable[[], None]) -> None:
-    """Run the switch, with the keeper in this process, until it stops. It logs to standard error.
-
-    `ready` is called when it is up. Raises SwitchError if it does not come up.
-    """
+    """Run the switch until it stops, logging to stderr. Call `ready` once it is up, or else raise SwitchError."""
     _set_up_process(settings.run_dir, level)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
@@ -94,8 +90,8 @@ def _set_up_process(run_dir: RunDir, level: int) -> None:
 
 
 def succeed(memory: int) -> None:
-    """Run a keeper that was executed for a restart or an upgrade (`keeper.execute`), until the switch is down."""
-    store, line = inherited(memory)
+    """Run the keeper after an exec for a restart or an upgrade (`keeper.execute`). `memory` is its state's memfd."""
+    store, link = inherited(memory)
     with suppress(ValueError):  # the variable may name a feature that only another version has
         features.leave_out(os.environ.get(features.ENVIRONMENT, ""))
     try:
@@ -105,19 +101,18 @@ def succeed(memory: int) -> None:
         Registry(settings.network).resume(store)  # fail now if any of the state cannot be parsed
     except Exception as error:
         log.error("cannot read the running switch's state: %r", error)
-        send(line, messages.UpgradeRefused(f"it cannot read the running switch's state ({error!r})"))
+        send(link, messages.UpgradeRefused(f"it cannot read the running switch's state ({error!r})"))
         return
     with suppress(FileNotFoundError):  # a switch outlives its run directory while programs run
         os.chdir(settings.run_dir.path)
     log.info("a keeper of version %s takes over", __version__)
-    Keeper(partial(_supervise, settings), store).take_over(line)
+    Keeper(partial(_supervise, settings), store).take_over(link)
 
 
 def _supervise(settings: Settings, store: FdStore, line: ProcessLink) -> None:
-    """Run the supervisor in this process."""
     supervise = partial(_supervise, settings)
     supervisor = Supervisor(settings, store, line, lambda store, line: Keeper(supervise, store).take_over(line))
-    if "end" in store:
+    if "end" in store:  # the switch is stopping
         supervisor.finish()
         return
     try:
@@ -129,9 +124,7 @@ def _supervise(settings: Settings, store: FdStore, line: ProcessLink) -> None:
 
 
 def serve_in_background(settings: Settings, lock: int, level: int) -> None:
-    """Start the switch detached from this process and terminal, and wait until it is up. Raises SwitchError if it
-    fails.
-    """
+    """Start the switch detached from this process and terminal, and wait until it is up. Raises SwitchError."""
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)  # a caller that ignores it would leave nothing to wait for
     read, write = os.pipe()
     if (child := os.fork()) == 0:

@@ -9,8 +9,6 @@ from appswitch.table.store import Table
 
 
 class TableDirectory:
-    """Answers name lookups from a table that the calling process has open."""
-
     def __init__(self, table: Table) -> None:
         self._table = table
 

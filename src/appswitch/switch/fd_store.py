@@ -1,11 +1,11 @@
 """The state that must survive the supervisor: items of descriptors, each with a JSON document, by key.
 
-The keeper and the supervisor both hold all items. The keys cross upgrades, so they must not change:
+The keeper process holds a copy of all items, for the next supervisor. The keys cross upgrades, so they must not change:
 
     settings                     the switch's settings
     lock, control                the lock file, the control socket
     api, metrics                 the API's socket, the listener for metrics
-    staff                        {"started": monotonic seconds, "pids": how many pids were entered into the ring}
+    staff                        {"started": monotonic seconds, "pids": how many were added to `child.PidRing`}
     restarts, numbers            {"count"}, {"next": the number of the next program}
     child/ROLE                   {"pid"}, with its pidfd and our end of its control socket
     program/NUMBER               a program's entry, with its descriptors
@@ -15,7 +15,7 @@ The keeper and the supervisor both hold all items. The keys cross upgrades, so t
     gateway/former/PID           the pidfd of an earlier gateway, which still carries connections
     cluster                      {"membership", "node"}
     standby                      present if the programs were left to a standby process
-    end, way                     present if the switch is stopping; if the supervisor is exiting for an upgrade
+    end, way                     flags: the switch is stopping ("end"); the supervisor exits for an upgrade ("way")
 """
 
 from __future__ import annotations

@@ -39,10 +39,7 @@ _ENTRY_POINT = (
 
 
 class Keeper:
-    """The keeper's event loop. `supervise` runs a supervisor in a forked process, and `store` is the initial state.
-
-    `start` and `take_over` return when the switch is down. After a crash loop they raise SystemExit.
-    """
+    """`supervise` runs a supervisor. `start` and `take_over` run until `down`; a crash loop raises SystemExit."""
 
     def __init__(self, supervise: Callable[[FdStore, ProcessLink], None], store: FdStore) -> None:
         self._supervise, self._store = supervise, store
@@ -62,8 +59,8 @@ class Keeper:
     def take_over(self, link: ProcessLink) -> None:
         """Replace the previous keeper of the supervisor at the other end of `link`.
 
-        The supervisor tolerates late replies only until `Upgraded`. If it killed this keeper after that during an
-        upgrade, no process would be left. So its pending requests are answered first.
+        Pending requests are answered before `Upgraded` is sent. After it, the supervisor kills a keeper whose reply is
+        late, which during an upgrade would leave no process.
         """
         self._link = link
         self._backoff.ready_at = time.monotonic()
@@ -97,18 +94,18 @@ class Keeper:
 
     def _fork_supervisor(self) -> None:
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
-        own = os.pidfd_open(os.getpid())
-        body = partial(self._supervise, self._store, ProcessLink(theirs, os.getpid(), own))
+        own_pidfd = os.pidfd_open(os.getpid())
+        body = partial(self._supervise, self._store, ProcessLink(theirs, os.getpid(), own_pidfd))
         try:
             with theirs:
-                pid = fork("appswitch-sup", body, [*descriptors(self._store), theirs.fileno(), own], self._detach)
+                pid = fork("appswitch-sup", body, [*descriptors(self._store), theirs.fileno(), own_pidfd], self._detach)
         except OSError as error:
             ours.close()
             log.error("the supervisor cannot be started: %s", error)
             time.sleep(FORK_RETRY)
             return
         finally:
-            os.close(own)
+            os.close(own_pidfd)
         self._link = ProcessLink(ours, pid, os.pidfd_open(pid))
 
     def _detach(self) -> None:
@@ -135,7 +132,7 @@ class Keeper:
 
     def _on_signal(self, link: ProcessLink) -> None:
         """Stop the switch on SIGTERM or SIGINT, even if the supervisor has just died."""
-        self._store["end"] = StoredItem()
+        self._store["end"] = StoredItem()  # this key makes the next supervisor only finish the shutdown
         try:
             self._wake_r.recv(64)
             signal.pidfd_send_signal(link.pidfd, signal.SIGTERM)
@@ -193,7 +190,7 @@ class Keeper:
         elif self._on_up is not None:
             raise SwitchError(self._start_error)
         elif "way" in self._store and self._backoff.ready_at is not None:
-            self._backoff = RestartBackoff()  # the old version's supervisor has exited for an upgrade
+            self._backoff = RestartBackoff()  # "way" is set by a supervisor that exits for an upgrade
         else:
             self._back_off(status)
 

@@ -1,7 +1,6 @@
 """Writes the switch's log, with a size limit and with summaries in place of repeated lines.
 
-All processes of the switch append to it through their standard error. The process that finds the file full rotates it.
-The others notice the new inode before their next line.
+All processes append through stderr. The one that finds the file full rotates it; the others notice the new inode.
 """
 
 from __future__ import annotations
@@ -39,10 +38,9 @@ class _Window:
 
 
 class RepeatLimiter:
-    """Decides which lines are written, and when a summary replaces others. Pure: the caller passes the time.
+    """Decides which lines are written, and when a summary replaces others. The caller passes the time.
 
-    No timer is needed. A summary is written at the 50th, 100th, 200th, 500th, … line of a window, and for the rest with
-    the first line after the window.
+    It needs no timer: summaries come at a window's 50th, 100th, 200th, 500th, … line, and with the first line after it.
     """
 
     def __init__(self) -> None:
@@ -132,10 +130,7 @@ def entries(text: str) -> list[tuple[int, str]]:
 
 
 def copy_to_journal(path: str, address: str = journal.SOCKET) -> None:
-    """Copy a running switch's log to the journal: its last lines, and all future ones.
-
-    A symbolic link in the run directory enables this, so that all processes see it, including a later version's.
-    """
+    """Copy the log's last and future lines to the journal. A symlink tells all processes, of any version, to do so."""
     with suppress(OSError), open(path, errors="replace") as file:
         text = file.read()
         os.symlink(address, _journal_link(path))

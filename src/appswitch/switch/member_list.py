@@ -38,10 +38,7 @@ def since(record: Mapping[str, Any]) -> float:
 
 
 class MemberList:
-    """Updates the table's members, and records their changes as events.
-
-    `own` is this host's name, and `directory` is the table's directory.
-    """
+    """Updates the members of the table in `directory`, and records changes as events. `own` is this host's name."""
 
     def __init__(self, table: Table, own: str, directory: str) -> None:
         self._table, self._own, self._directory = table, own, directory
@@ -50,13 +47,12 @@ class MemberList:
         #: The time at which each member entered its state, by the wall clock and by `linux.clock`.
         self._since: dict[tuple[str, str], tuple[float, int]] = {}
         self._listed: dict[str, dict[str, Any]] = table.members()
-        #: The previous router's entries. Each stays until this router learns about that member.
+        #: The entries from before a restart of the router (gossip) process. Each stays until gossip reports it.
         self._inherited = dict(self._listed)
         #: Cached records of Serf's members, which may be many and rarely change.
         self._foreign: dict[str, tuple[Member, dict[str, Any]]] = {}
 
     def changed(self, name: str, kind: str = SWITCH) -> None:
-        """Note that a member's state has just changed."""
         self._since[kind, name] = time.time(), clock.now()
         if kind == SERF:
             self._foreign.pop(name, None)
@@ -87,8 +83,8 @@ class MemberList:
     def _events(self, name: str, record: dict[str, Any] | None) -> list[event.Event]:
         if record is None and name in self._inherited:
             return []
-        both = self._listed.get(name) or self._inherited.get(name), record
-        return event.of_host(name, *(entry if entry and is_switch(entry) else None for entry in both))
+        before_and_after = self._listed.get(name) or self._inherited.get(name), record
+        return event.of_host(name, *(entry if entry and is_switch(entry) else None for entry in before_and_after))
 
     def _serf_record(self, member: Member) -> tuple[Member, dict[str, Any]]:
         cached = self._foreign.get(member.name)
@@ -115,11 +111,10 @@ class MemberList:
         }
 
     def _host_fields(self, member: Member, mirror: Mirror) -> dict[str, Any]:
-        """Return the fields of a member that is a host of the cluster."""
-        own = member.name == self._own
+        is_this_host = member.name == self._own
         return {
-            "own": own,
+            "own": is_this_host,
             "version": tags.unpack(member.meta).get(VERSION, ""),
-            "programs": self._table.program_count() if own else mirror.programs.get(member.name, 0),
+            "programs": self._table.program_count() if is_this_host else mirror.programs.get(member.name, 0),
             "tunnel": self.tunnel_of(member.name),
         } | ({} if member.reachable else mirror.last_seen(member.name)._asdict())

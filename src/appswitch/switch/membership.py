@@ -1,4 +1,8 @@
-"""A host's cluster membership: how it follows from the settings of `up`, and the file (cluster.json) that saves it."""
+"""A host's cluster membership: how it follows from the settings of `up`, and the file (cluster.json) that saves it.
+
+`label` is the cluster's ID, `ring` its set of keys, and `seeds` the members to join through. In a *secure* cluster,
+hosts have certificates, and a join token's `pin` is the hash of the authority's certificate.
+"""
 
 from __future__ import annotations
 
@@ -34,14 +38,10 @@ Peer = tuple[str, str, int]
 
 
 class SavedOption(NamedTuple):
-    """An option of `up` as it was given.
-
-    `origin` is FLAG, ENVIRONMENT or the path of a settings file. `overrides` has digests of the values that it took
-    precedence over.
-    """
+    """An option of `up` as it was given. `overrides` has digests of the values that it took precedence over."""
 
     values: tuple[str, ...]
-    origin: str = FLAG
+    origin: str = FLAG  # or ENVIRONMENT, or the path of a settings file
     overrides: tuple[str, ...] = ()
 
 
@@ -86,7 +86,7 @@ class Membership:
     enrollment: str = field(default="", compare=False, repr=False)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
-        """Keep earlier members behind the live ones: the last host to shut down may be the one that never returns."""
+        """Put the live members first, but keep earlier ones: the live ones may never return after a shutdown."""
         return replace(self, seeds=tuple(dict.fromkeys([*live, *self.seeds]))[:MAX_SEEDS])
 
     def continues(self, earlier: Membership | None) -> bool:
@@ -94,7 +94,6 @@ class Membership:
         return earlier is not None and (self.label, self.name, self.ring) == (earlier.label, earlier.name, earlier.ring)
 
     def differing_flags(self, other: Membership) -> list[str]:
-        """Return the flags of the settings in which the two differ."""
         flags = {setting.attribute: setting.name for setting in CLUSTER_SETTINGS}
         names = (item.name for item in fields(self) if item.name in flags)
         return [flags[name] for name in names if getattr(self, name) != getattr(other, name)]
@@ -173,8 +172,8 @@ def resolve(
         raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
     if spec.advertise and not spec.interface:
         # Listen at the advertised address if this host has it. Otherwise it belongs to a NAT in between.
-        own = any(item.address == membership.advertise for item in addresses.assigned())
-        membership = replace(membership, interface=membership.advertise if own else membership.interface)
+        is_local = any(item.address == membership.advertise for item in addresses.assigned())
+        membership = replace(membership, interface=membership.advertise if is_local else membership.interface)
     choose_addresses(membership)
     return membership
 

@@ -1,6 +1,4 @@
-"""Sends control requests to other hosts' switches from a query's process. The routers carry them
-(router/host_queries.py).
-"""
+"""Sends control requests to other hosts' switches, through this host's router process (router/host_queries.py)."""
 
 from __future__ import annotations
 
@@ -64,9 +62,7 @@ def names(table: Table) -> list[str]:
 
 
 def running(table: Table, name: str) -> list[str]:
-    """Return the other hosts that have a program with this name or virtual IP, or a listener of this application
-    part.
-    """
+    """Return the other hosts that have a program with this name or virtual IP, or a listener labelled APP/PART."""
     if app_tags.split(name)[1]:
         return sorted({row.host for row in table.all_services() if row.remote and row.label == name})
     return [host for host in names(table) if _runs(table, host, name)]
@@ -85,9 +81,7 @@ def acting_user(uid: int, message: wire.Message) -> int:
 
 
 def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> HostAnswers:
-    """Send each host its request in parallel, on behalf of this user, and block until all have answered or timed
-    out.
-    """
+    """Send each host its request in parallel, on behalf of this user, and block until all answer or time out."""
     if not requests:
         return HostAnswers(answers={}, problems={}, unreached=[])
     try:
@@ -110,16 +104,16 @@ def ask(run_dir: RunDir, uid: int, requests: Mapping[str, wire.Message]) -> Host
 
 def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> HostAnswers:
     """Send one request to the named hosts, or to all others, and collect their answers."""
-    known = names(table)
-    hosts = known if request.hosts is None else request.hosts
-    result = ask(run_dir, uid, {host: request.request for host in known if host in hosts})
+    known_hosts = names(table)
+    hosts = known_hosts if request.hosts is None else request.hosts
+    result = ask(run_dir, uid, {host: request.request for host in known_hosts if host in hosts})
     members, problems = table.members(), result["problems"]
     for host in hosts:
-        if host not in known:
+        if host not in known_hosts:
             problems[host] = (
                 _STANDBY if members.get(host, {}).get("standby") else ("it is not another host of this cluster")
             )
-    if (name := request.name) is not None:
+    if (name := request.name) is not None:  # ignore the problems of hosts that do not run this program
         result["warnings"] = {}
         for host in problems.keys() & members.keys():
             state, last_names = members[host]["state"], members[host].get("names")

@@ -22,9 +22,7 @@ def set_process_name(name: str) -> None:
 
 
 class Exit(NamedTuple):
-    """A process's exit status. `code` is negative for a signal, as in `subprocess`, and None if it was not our
-    child.
-    """
+    """An exit status. `code` is negative for a signal, as in `subprocess`, and None if it was not our child."""
 
     code: int | None
 
@@ -99,7 +97,6 @@ def fork(
 
 
 def close_others(keep: set[int]) -> None:
-    """Close all of this process's descriptors except these."""
     for text in os.listdir("/proc/self/fd"):
         if int(text) not in keep:
             try:

@@ -22,19 +22,15 @@ from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, 
 
 #: The maximum number of characters of a command line that are stored for `appswitch ps`.
 MAX_COMMAND_LENGTH = 4096
-#: The maximum length of a hostname (HOST_NAME_MAX of <limits.h>).
+#: HOST_NAME_MAX of <limits.h>.
 _MAX_HOSTNAME = 64
-#: The maximum number of services that a program may wait for.
 MAX_WAIT_FOR = 64
-#: The maximum number of this host's ports that a program may publish.
 MAX_EXPOSURES = 64
 
 
 @dataclass(frozen=True, slots=True)
 class ProgramRequest:
-    """A validated request of `appswitch run`. `user` is set if the program is to run as another user than the
-    caller.
-    """
+    """A validated request of `appswitch run`. `user` is set if the program runs as another user than the caller."""
 
     name: str | None
     ip: bytes | None
@@ -102,7 +98,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
 
 
 def _check_kernel(options: ProgramOptions) -> None:
-    """Raise Refusal for an option that the kernel generator cannot guarantee."""
+    """Raise Refusal for an option that `--generator kernel` (BPF decides, not a worker) cannot guarantee."""
     for used, option, reason in (
         (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),

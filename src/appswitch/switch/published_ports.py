@@ -1,11 +1,11 @@
-"""Reserves the host ports that programs publish. They are bound when a program starts, so that a conflict is reported
-then.
+"""Binds the host ports that a program publishes when it starts, so that a conflict is reported then.
 
-A port of `--expose` is bound here without listening: nothing answers until a worker listens for the service, but no
-other process can take it. All programs that publish the same port of one service share one socket with their workers
-and the supervisor, so its queue outlives a worker.
+A *place* is one host address and port. A port of `--expose` is bound without listening: nothing answers until a worker
+listens for the service, but no other process can take it. All programs that publish the same port of one service share
+one socket with their workers and the supervisor, so its queue outlives a worker.
 
-A port of `--open` is shared by all programs that open it, and listens for as long as any of them runs.
+A port of `--open` (`by_host`: the HTTP Host header picks the service) is shared by all programs that open it, and
+listens for as long as any of them runs.
 """
 
 from __future__ import annotations
@@ -46,12 +46,12 @@ def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]
     """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others."""
     if entry is None or not entry.places or row.remote or row.proto != TCP:
         return []
-    own = [row]
-    if row.own_only:  # another listener may take precedence
-        own += [item for item in rows if item.program == row.program and item.proto == TCP and not item.remote]
+    listeners = [row]
+    if row.own_only:  # it is private to its virtual IP, so another listener may take precedence
+        listeners += [item for item in rows if item.program == row.program and item.proto == TCP and not item.remote]
     opened = [item for item in entry.options.open if item.is_for(row) and item.places()[0] in entry.places]
     return [
-        *(place for place in entry.places if row in place.select(own)),
+        *(place for place in entry.places if row in place.select(listeners)),
         *(Url(entry.identity.name or "", item.host_port) for item in opened),
     ]
 
@@ -79,10 +79,7 @@ def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | N
 
 
 def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int) -> None:
-    """Reserve all of a program's ports, and store them in its `places` and `fds["ports"]`.
-
-    `uid` is the requesting user, and root may ask for others. Raises Refusal, and then reserves none.
-    """
+    """Reserve all ports for the user `uid`, in `places` and `fds["ports"]`. Raises Refusal, and then reserves none."""
     entries = list(entries)
     entry.fds["ports"] = []
     try:
@@ -114,10 +111,7 @@ def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[Pr
 
 
 def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0) -> list[int]:
-    """Release a program's ports after the first `keep`, and return the descriptors to close.
-
-    A port that no other program publishes is shut down for all processes.
-    """
+    """Release all but the first `keep` ports, shutting down those no one else has. Return the descriptors to close."""
     still_published = {place for other in entries if other is not entry for place in other.places}
     fds = entry.fds.pop("ports", [])
     if keep:
@@ -160,9 +154,9 @@ def _held_ports(entries: Iterable[ProgramEntry]) -> Iterator[tuple[ProgramEntry,
 
 
 def _check_privilege(place: PublishedSocket, uid: int) -> None:
-    first = ports.first_unprivileged()
-    if uid not in (0, os.geteuid()) and place.host_port < first:
-        raise _privilege_error(place, first)
+    first_unprivileged = ports.first_unprivileged()
+    if uid not in (0, os.geteuid()) and place.host_port < first_unprivileged:
+        raise _privilege_error(place, first_unprivileged)
 
 
 def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:

@@ -36,13 +36,10 @@ def check_ports(texts: Iterable[str]) -> tuple[GatewayPort, ...]:
 
 
 def claim(wanted: list[Publication], local: list[Publication], records: Records, own: str) -> tuple[GatewayPort, ...]:
-    """Return the wanted ports with the stamps that order their claims. Raises Refusal on a conflict.
-
-    `local` are the publications of this host, whose name is `own`.
-    """
-    known = [item for item in gateways.publications(records, own) if item.host != own] + local
+    """Give the wanted ports stamps that order rival claims, or raise Refusal. `local` are those of this host, `own`."""
+    existing = [item for item in gateways.publications(records, own) if item.host != own] + local
     known_gateways = gateways.gateways(records, own)
-    return tuple(publication.claim(item, known_gateways, known) for item in wanted)
+    return tuple(publication.claim(item, known_gateways, existing) for item in wanted)
 
 
 def warnings(at: tuple[str, ...], table_path: str) -> list[str]:

@@ -1,6 +1,4 @@
-"""The supervisor's registry of programs and their identities, from registration until exit. It does no I/O of its
-own.
-"""
+"""The supervisor's programs and their identities. A *claim* is a program's hold on a name and virtual IP. No I/O."""
 
 from __future__ import annotations
 
@@ -25,8 +23,7 @@ from appswitch.table.records import Records
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions
 
-#: The default limit of programs for each user, except root and the switch's owner, and of listeners for each program
-#: allowed.
+#: The default limit of programs for each user but root and the switch's owner, and of listeners for each of those.
 PER_USER, LISTENERS_PER_PROGRAM = 1000, 4
 
 
@@ -142,9 +139,9 @@ class ProgramEntry:
 
 def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], hosts: ClusterClaims | None) -> None:
     """Raise Refusal if the hostname already resolves to another address."""
-    known = {address for address, claims in live.items() for claim in claims if claim.name == hostname}
+    local = {address for address, claims in live.items() for claim in claims if claim.name == hostname}
     elsewhere = hosts.vip_of(hostname) if hosts is not None else None
-    taken = (known | {elsewhere}) - {None, vip}
+    taken = (local | {elsewhere}) - {None, vip}
     if taken:
         raise Refusal(
             f"the hostname {hostname!r} is already a name of {unpack(min(filter(None, taken)))}: choose another "
@@ -179,8 +176,6 @@ class ClusterClaims(Protocol):
 
 
 class Registry:
-    """The programs of this switch, and the identities that they hold."""
-
     def __init__(
         self,
         network: ipaddress.IPv4Network,
@@ -196,11 +191,10 @@ class Registry:
         self._shared = tuple(shared)
         self._numbers = itertools.count(1)
         self.entries: dict[int, ProgramEntry] = {}
-        #: The claims of running programs that the policy's owners refuse (`supervisor.ownership`).
+        #: The claims of running programs that the policy reserves for others (`supervisor.ownership`).
         self.withdrawn: set[Claim] = set()
 
     def resume(self, store: FdStore) -> None:
-        """Load the programs of the previous supervisor."""
         for number, item in with_prefix(store, "program/").items():
             self.entries[int(number)] = ProgramEntry.of(int(number), item.document, item.fds)
         if "numbers" in store:
@@ -215,11 +209,7 @@ class Registry:
         hosts: ClusterClaims | None = None,
         given: Identity | None = None,
     ) -> ProgramEntry:
-        """Reserve an identity for a new program. Raises Refusal if it would take another program's.
-
-        `hosts` has the claims of all hosts if this one is in a cluster. `given` overrides the identity that would be
-        assigned.
-        """
+        """Reserve an identity (`given`, if any) for a new program, or raise Refusal. `hosts` is set in a cluster."""
         if uid not in self._unlimited:
             count = sum(entry.identity.uid == uid for entry in self.entries.values())
             if count >= self._per_user:
@@ -261,9 +251,9 @@ class Registry:
     def _claim_ports(self, entry: ProgramEntry, hosts: ClusterClaims | None) -> tuple[GatewayPort, ...]:
         if hosts is None:
             raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
-        own = hosts.own_name()
-        local = [item for other in self._holding() for item in other.publications(own)]
-        return publishing.claim(entry.publications(own), local, hosts.records, own)
+        host_name = hosts.own_name()
+        local = [item for other in self._holding() for item in other.publications(host_name)]
+        return publishing.claim(entry.publications(host_name), local, hosts.records, host_name)
 
     def _live(self, request: ProgramRequest, hosts: ClusterClaims | None) -> dict[bytes, list[Claim]]:
         """Return the claims that the request must respect, by virtual IP. The address of its name comes last."""
@@ -280,15 +270,15 @@ class Registry:
             relevant.add(vip)
             held = any(claim.name != request.name for claim in [*live.get(vip, ()), *hosts.claims(vip)])
             attempt += 1
-        settled = hosts.vip_of(request.name) if request.name is not None else None
-        for vip in [*relevant, *([] if settled is None else [settled])]:
+        current_vip = hosts.vip_of(request.name) if request.name is not None else None
+        for vip in [*relevant, *([] if current_vip is None else [current_vip])]:
             admitted = hosts.claims(vip)
-            if any(claim.host for claim in admitted):
-                ours = {(claim.name, claim.uid) for claim in admitted if not claim.host}
-                mine = [claim for claim in live.pop(vip, ()) if (claim.name, claim.uid) in ours]
-                live[vip] = [*(claim for claim in admitted if claim.host), *mine]
-        if settled in live:
-            live[settled] = live.pop(settled)
+            if any(claim.host for claim in admitted):  # `host` is "" for this host
+                admitted_here = {(claim.name, claim.uid) for claim in admitted if not claim.host}
+                local_claims = [claim for claim in live.pop(vip, ()) if (claim.name, claim.uid) in admitted_here]
+                live[vip] = [*(claim for claim in admitted if claim.host), *local_claims]
+        if current_vip in live:
+            live[current_vip] = live.pop(current_vip)
         return live
 
     def _holding(self) -> list[ProgramEntry]:
@@ -315,7 +305,6 @@ class Registry:
         return claims
 
     def release(self, number: int) -> ProgramEntry | None:
-        """Remove a program, which releases its identity."""
         return self.entries.pop(number, None)
 
     def attached(self) -> list[ProgramEntry]:

@@ -1,4 +1,4 @@
-"""Expands short names in commands: `db` means the scoped name `db.shop` if that is unambiguous."""
+"""Expands containers' short names in commands: `db` means `db.shop`, of the project `shop`, if that is unambiguous."""
 
 from __future__ import annotations
 
@@ -9,9 +9,7 @@ _MAX_LISTED = 8
 
 
 def full_name(table: Table, name: str) -> str:
-    """Return the one scoped name that `name` abbreviates, or else `name` itself. Raises SwitchError if it is
-    ambiguous.
-    """
+    """Return the one name that `name` abbreviates, or else `name` itself. Raises SwitchError if it is ambiguous."""
     if not name.isascii() or name.isdecimal() or table.vip_of(name.lower()) is not None:
         return name
     names = sorted({sandbox.name for sandbox in table.sandboxes.with_alias(name.lower())})

@@ -1,4 +1,4 @@
-"""Loads and saves trust.json, next to cluster.json: a secure host's keys, the signed ledger, and an admin's tokens."""
+"""Loads and saves trust.json: a secure host's keys, the signed membership `statements`, and an admin's join tokens."""
 
 from __future__ import annotations
 
@@ -21,16 +21,12 @@ _FORMAT = 1
 
 @dataclass(repr=False)
 class TrustState:
-    """The content of the file. Its field names are the JSON keys.
-
-    `authority` is the authority's certificate, and is empty until the host has enrolled. Only an admin has
-    `authority_secret`.
-    """
+    """The file's content, by JSON key. Only an admin host has `authority_secret`."""
 
     label: str
     secret: bytes
     tunnel_secret: bytes
-    authority: bytes = b""
+    authority: bytes = b""  # the certificate of the cluster's authority, once this host has enrolled
     authority_secret: bytes = b""
     statements: list[bytes] = field(default_factory=list)
     tokens: list[list[Any]] = field(default_factory=list)
@@ -46,9 +42,7 @@ def path_beside(membership_path: str) -> str:
 
 
 def device_name(membership_path: str) -> str:
-    """Return a unique name for the tunnel device. wireguard-go's sockets share a directory across network
-    namespaces.
-    """
+    """Return a unique name for the tunnel device, because wireguard-go's sockets ignore network namespaces."""
     return "appswitch" + hashlib.sha256(os.fsencode(membership_path)).hexdigest()[:6]
 
 

@@ -28,10 +28,7 @@ REMEDY = "runs without network, because its switch has stopped: restart it"
 
 
 def save_survivors(run_dir: RunDir, *, crashed: bool = False) -> None:
-    """Record the surviving programs of the last switch in this directory, and of earlier ones. Raises OSError.
-
-    `crashed` means that the switch did not stop cleanly, so its table may be damaged.
-    """
+    """Record the programs that outlived switches here. If `crashed`, the table may be damaged. Raises OSError."""
     survivors = running(run_dir)
     records = []
     if os.path.exists(f"{run_dir.table}/data.mdb"):
@@ -49,9 +46,9 @@ def running(run_dir: RunDir) -> list[Row]:
     namespaces = _namespaces()
     survivors = []
     for row in saved:
-        old = {pid: start for pid, start in namespaces.get(row["net"], {}).items() if start <= row["until"]}
-        if old and _has_address(next(iter(old)), row["vip"]):
-            pid = row["pid"] if row["pid"] in old else min(old, key=lambda pid: old[pid])
+        start_times = {pid: start for pid, start in namespaces.get(row["net"], {}).items() if start <= row["until"]}
+        if start_times and _has_address(next(iter(start_times)), row["vip"]):
+            pid = row["pid"] if row["pid"] in start_times else min(start_times, key=lambda pid: start_times[pid])
             survivors.append(row | {"pid": pid})
     return survivors
 
@@ -77,10 +74,9 @@ def match(
     taken: set[int],
     has_address: Callable[[int, str], bool],
 ) -> list[Row]:
-    """Return the records whose programs are still running, each with its namespace as `net`.
+    """Return the records of running programs, each with its namespace (`net`) and the current clock tick (`until`).
 
-    Several may share a virtual IP. `namespaces` has the processes and their start times by namespace. `has_address`
-    tests whether a process's namespace has an address.
+    `namespaces` maps each namespace to {pid: start time}; those in `taken` are skipped. Programs may share an address.
     """
     now = time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK")
     free = {net: pids for net, pids in namespaces.items() if net not in taken}

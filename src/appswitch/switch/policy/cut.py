@@ -1,8 +1,8 @@
 """Implements `policy apply --cut`: closes open TCP connections that the policy denies.
 
-The relay and the gateway are woken to do the same for their own traffic. An *end* is one side of a connection. Each
-host checks all its ends, of clients and servers, so a connection is closed even if the other end is unreachable. Ends
-are visited in the order in which they move (held by a worker, in the listen queue, accepted), so that none is missed.
+The relay (UDP) and gateway processes are woken to do the same. An *end* is one side of a connection. Each host checks
+all its ends, of clients and servers, so a connection is closed even if the other end is unreachable. Ends are visited
+in the order in which they move (held by a worker, in the listen queue, accepted), so that none is missed.
 """
 
 from __future__ import annotations
@@ -45,9 +45,7 @@ class CutResult(NamedTuple):
 
 
 def cut(view: View, table: Table) -> CutResult:
-    """Close this host's connections that the current policy denies, and wait for the relay and the gateway to
-    follow.
-    """
+    """Close this host's connections that the policy denies, and wait for the relay and the gateway to do so."""
     sweep = _Sweep(view, table)
     try:
         try:  # read these first, because a reset hides them
@@ -81,9 +79,7 @@ class _Sweep:
         self.problems: list[str] = []
 
     def run(self, queued: list[End]) -> None:
-        """Check every end. `queued` has those whose data waits at a kernel generator's listener and cannot be
-        dropped.
-        """
+        """Check every end. `queued` are those with data at a `--generator kernel` listener, which cannot be dropped."""
         self._peers = PeerResolver(self._view, self._table, self._entries, cut_sockets.open_cookies(self._view))
         self._read_ends()
         for worker in sorted({entry.worker for entry in self._entries.values()}):
@@ -145,11 +141,11 @@ class _Sweep:
     def _visit_queue(self, queue: Iterable[queue_export.Queued], location: str) -> None:
         """Check the unaccepted connections that a worker exports. `location` names the queue in error messages."""
         try:
-            for fd, program, note in queue:
+            for fd, program, metadata in queue:
                 if program in self._entries:
                     with socket.socket(fileno=os.dup(fd)) as sock:
-                        addresses = (note.server, note.server_port), (note.client, note.client_port)
-                        end = End(cookie_of(sock), program, note.kind, sock.family, True, *addresses)
+                        addresses = (metadata.server, metadata.server_port), (metadata.client, metadata.client_port)
+                        end = End(cookie_of(sock), program, metadata.kind, sock.family, True, *addresses)
                         self._peers.add([end])
                         self._visit(end, sock, queued=True)
         except OSError as error:
@@ -187,10 +183,12 @@ class _Sweep:
         port = (end.local if end.server else end.peer)[1]
         if port == _DNS_PORT and not end.server:  # the switch answers DNS itself
             return True, ""
-        own = self._access.party(self._entries[end.program].identity)
+        own_party = self._access.party(self._entries[end.program].identity)
         for exact in (False, True):
             peers = self._peers.candidates(end, real_peer, exact=exact)
-            verdicts = {allowed for peer in peers for allowed in self._outcomes(own, peer, port, serving=end.server)}
+            verdicts = {
+                allowed for peer in peers for allowed in self._outcomes(own_party, peer, port, serving=end.server)
+            }
             if len(verdicts) == 1:
                 return verdicts.pop(), ""
         return None, max(peer.unknown_reason for peer in peers) or "allowed and denied programs share the other address"
@@ -213,8 +211,8 @@ class _Sweep:
                 )
 
     def _describe(self, end: End) -> str:
-        own, peer = self._entries[end.program].identity.label, show(*end.peer)
-        return f"{peer} → {own}:{end.local[1]}" if end.server else f"{own} → {peer}"
+        label, peer = self._entries[end.program].identity.label, show(*end.peer)
+        return f"{peer} → {label}:{end.local[1]}" if end.server else f"{label} → {peer}"
 
 
 def _queue_lengths() -> dict[int, int]:

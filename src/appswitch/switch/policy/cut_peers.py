@@ -1,9 +1,9 @@
 """Identifies the program at the other end of an open connection, with its current tags, for `policy apply --cut`.
 
-The service table is not enough: it has no row for a client, or for a server that has closed its listener. The peer's
-host is therefore asked for its programs and, if several of them match, for their connections. An `End` is one side of a
-connection as its program sees it, with virtual addresses. `real_peer` is the address that its socket really has as
-peer.
+The service table has no row for a client, or for a server that has closed its listener. So the peer's host is asked for
+its programs and, if several match, for their connections. An `End` is one side of a connection as its program sees it,
+with virtual addresses; `real_peer` is its socket's actual peer. A `Party` has the attributes that policy rules match. A
+*sandbox* is a container's network namespace, and `routed` means that its engine's address is used.
 """
 
 from __future__ import annotations
@@ -41,10 +41,7 @@ ConnectionKey = tuple[bytes, Address, Address]
 
 
 class PeerResolver:
-    """Finds the possible peers of this host's connections, and caches the replies of other hosts.
-
-    `entries` maps numbers to local programs; call `refresh` after changing it. `existing` is from `open_cookies`.
-    """
+    """Finds possible peers. Call `refresh` after changing `entries`. `existing` maps socket cookies to real peers."""
 
     def __init__(
         self, view: View, table: Table, entries: Mapping[int, ProgramEntry], existing: Mapping[int, Address | None]
@@ -117,7 +114,7 @@ class PeerResolver:
                 or [_THIS_HOST, *other_hosts.names(self._table)]
             )
             self._load_programs(hosts)
-        if exact and len(hosts) > 1:  # a socket of the kernel generator does not reveal its real peer
+        if exact and len(hosts) > 1:  # with `--generator kernel`, a socket does not reveal its real peer
             hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
         peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, exact)]
         peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
@@ -125,7 +122,7 @@ class PeerResolver:
         if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
             if real_peer is not None and is_loopback(
                 real_peer[0]
-            ):  # connected through a placeholder (linux/placeholder.py)
+            ):  # the gateway process forwards it for the program (linux/placeholder.py)
                 return [outside]
             peers.append(outside)  # it may have used an egress gateway that has since moved or failed
         return peers
@@ -228,7 +225,6 @@ class PeerResolver:
 
 
 def _pack_address(address: str) -> bytes:
-    """Pack an IP address, without its IPv6 zone."""
     return pack(address.partition("%")[0])
 
 

@@ -1,7 +1,4 @@
-"""Finds the sockets that this host's programs have open, and aborts their connections from outside the process.
-
-`cut` and `disconnect` use it. It works on duplicates of the programs' descriptors, obtained with pidfd_getfd(2).
-"""
+"""Finds the sockets that this host's programs have open, and aborts their connections through pidfd_getfd(2) copies."""
 
 from __future__ import annotations
 
@@ -24,10 +21,7 @@ _SO_PEERNAME = 28
 
 
 def program_sockets(view: View, *, everywhere: bool = False) -> Iterator[socket.socket]:
-    """Yield a duplicate of each socket that the programs have open. Each is closed when the next is requested.
-
-    With `everywhere`, search all processes outside the switch's network namespace.
-    """
+    """Yield a short-lived copy of each socket of the programs, or with `everywhere` of any other network namespace."""
     namespaces = set()
     for entry in view.entries:
         with suppress(OSError):
@@ -95,13 +89,10 @@ def _has_poll_event(sock: socket.socket, event: int) -> bool:
 
 
 def abort(sock: socket.socket, *, discard: bool) -> None:
-    """Abort the connection, with a reset if possible, so that truncated data does not look complete.
-
-    With `discard`, also drop the unread data of a Unix socket. Raises OSError on failure.
-    """
+    """Reset the connection, so that cut data does not look complete. `discard` drops unread data. Raises OSError."""
     try:
         libc.call("connect", sock.fileno(), _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS))
-    except OSError:
+    except OSError:  # a Unix socket cannot be reset
         sock.shutdown(socket.SHUT_RDWR)
         with suppress(OSError):
             while discard and sock.recv(1 << 20, socket.MSG_DONTWAIT):

@@ -12,15 +12,11 @@ from appswitch.model.service import TCP
 
 
 class PeerCandidate(NamedTuple):
-    """A program that may be at the other end of a connection.
+    """A program that may be at the other end of a connection."""
 
-    If `unknown_reason` is set, the program's tags and missing attributes could have any value. `routed` means that the
-    connection goes to an address that a container engine assigned.
-    """
-
-    party: Party
-    unknown_reason: str = ""
-    routed: bool = False
+    party: Party  # the attributes that policy rules match
+    unknown_reason: str = ""  # if set, its tags and missing attributes could have any value
+    routed: bool = False  # the connection goes to an address that a container engine assigned
 
 
 def outcomes(access: Access, own: Party, peer: PeerCandidate, port: int, *, serving: bool) -> set[bool]:
@@ -38,7 +34,7 @@ def _possible_verdicts(policy: Policy | None, own: Party, other: Party, port: in
     if policy is None:
         return by_groups
     if policy.owners.refusal(own) or (other.uid is not None and policy.owners.refusal(other)):
-        return {False}
+        return {False}  # one side uses a name, address or tag that the policy reserves for others
     may_lack_claim = policy.owners.refusal(other) or any(entry.tags for entry in policy.owners.entries)
     verdicts = {False} if may_lack_claim else set()
     for rule in policy.rules:

@@ -24,10 +24,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 
 def cut(view: View, removed: Collection[bytes]) -> None:
-    """Close the connections that a sandbox has lost along with the addresses in `removed`.
-
-    `view.entries` must hold only the sandbox's programs, with their new tags.
-    """
+    """Close the connections lost with the `removed` addresses. `view.entries` are the sandbox's retagged programs."""
     programs = {entry.number: entry.identity for entry in view.entries}
     paths = glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*")
     ends = [end for path in paths for end in read_ends(path) if end.program in programs]

@@ -76,7 +76,6 @@ class Head(NamedTuple):
 
 
 def head_of(table: Table, host: str = "") -> Head:
-    """Return the policy state of `host`, by default this host."""
     return _parse_head(table.records.get(HEAD, "", host))
 
 
@@ -86,10 +85,7 @@ def heads(table: Table) -> dict[str, Head]:
 
 
 def cluster_heads(table: Table, cluster: str) -> dict[str, Head]:
-    """Return the states of the other hosts whose history belongs to `cluster`.
-
-    In a secure cluster, versions without a valid proof are left out.
-    """
+    """Return the states of the other hosts of `cluster`, without unsigned versions if it is secure."""
     matching = {host: head for host, head in heads(table).items() if cluster and head.cluster == cluster}
     if (authority := table.trust.authority()) is None:
         return matching
@@ -162,10 +158,9 @@ def publish(
     cut: CutReport | None,
     is_admin: bool = False,
 ) -> None:
-    """Announce this host's versions, and offer the content of those that it is responsible for.
+    """Announce this host's versions, and offer the content of some. Raises OSError if the table is full.
 
-    An admin host offers all of them, so that no member can block a version by falsely claiming to offer it. Raises
-    OSError if the table is full.
+    An admin host offers all, so that no member can block a version by falsely claiming to offer it.
     """
     previous, own_host = head_of(table), table.policy.access().host
     offers = [

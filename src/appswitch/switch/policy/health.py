@@ -48,7 +48,7 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
 
 
 def refused_gateway(refusal: str) -> str:
-    """Return the message for a gateway that the policy's owners do not permit."""
+    """Return the message for a gateway that the policy's [[owner]] entries do not permit."""
     return (
         f"this gateway is not used, because {refusal}: add the host to an [[owner]] with gateway = true, or start "
         "its switch without the gateway options"

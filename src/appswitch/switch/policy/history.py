@@ -22,15 +22,11 @@ _FORMAT = 1
 
 
 class History(NamedTuple):
-    """The policy versions that a host retains.
+    """The policy versions that a host retains."""
 
-    `cluster` is the label of the cluster that they belong to, or "". `packed` maps ids to serialized versions, oldest
-    first. In a secure cluster, `proofs` maps ids to signatures (see `signatures`).
-    """
-
-    cluster: str
-    packed: dict[str, bytes]
-    proofs: Mapping[str, bytes] = MappingProxyType({})
+    cluster: str  # the label of the cluster that they belong to, or ""
+    packed: dict[str, bytes]  # the serialized versions by id, oldest first
+    proofs: Mapping[str, bytes] = MappingProxyType({})  # in a secure cluster, their signatures by id
 
     @property
     def current(self) -> str | None:

@@ -48,8 +48,8 @@ def inventory(view: View, table: Table, uid: int) -> dict[str, Any]:
 
 
 def _claims(table: Table, access: Access) -> Iterator[Party]:
-    """Yield a party for each name and hostname that is claimed now. The claims of one address come oldest first."""
-    for claim in (claim for vip in table.address_generations() for claim in table.claims(vip)):
+    """Yield a party for each name and hostname that a program holds now. Those of one address come oldest first."""
+    for claim in (claim for vip in table.address_generations() for claim in table.claims(vip)):  # all addresses
         user = access.user_name(claim.host, claim.uid)
         yield Party(claim.name or "", claim.vip, (), claim.uid, user, claim.host or access.host)
 

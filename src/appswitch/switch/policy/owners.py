@@ -33,10 +33,7 @@ def refusal(table: Table, entry: ProgramEntry) -> Verdict | None:
 
 
 def denied_container(table: Table, container: Container | None, entries: Iterable[ProgramEntry]) -> Identity | None:
-    """If `container` is an exec in a container that has lost a claim, return that container's identity.
-
-    The exec uses this identity instead of being refused, because the container's health checks must still run.
-    """
+    """For an exec in a container that lost a claim, return that container's identity: its health checks must run."""
     if container is None or not container.is_exec or not table.policy.owners():
         return None
     container_entries = (entry for entry in entries if entry.container and entry.container.id == container.id)
@@ -55,17 +52,13 @@ def check_request(table: Table, request: ProgramRequest, uid: int) -> None:
 
 
 def check_program(table: Table, entry: ProgramEntry) -> None:
-    """Check what the program was assigned too: its address, and its engine's names and tags. Raises Refusal if
-    denied.
-    """
+    """Check what the program was assigned too: its address, and its engine's names and tags. Raises Refusal."""
     if table.policy.owners():
         _raise_if_denied(refusal(table, entry))
 
 
 def check_tags(table: Table, before: Identity, after: Identity) -> None:
-    """Raise Refusal if a newly added tag or name is denied. Old ones are not checked, so a tag can always be
-    removed.
-    """
+    """Raise Refusal if a new tag or name is denied. Old ones are not checked, so a tag can always be removed."""
     owners, old, new = table.policy.owners(), _party(table, before), _party(table, after)
     _raise_if_denied(owners.tag_refusal(new, [pair for pair in new.tags if pair not in old.tags]))
     _raise_if_denied(owners.name_refusal(new, [name for name in new.names if name not in old.names]))
@@ -84,7 +77,6 @@ def outdated_members(table: Table) -> list[str]:
 
 
 def format_hosts(hosts: Iterable[str]) -> str:
-    """Join host names for a message, abbreviating a long list."""
     names = list(hosts)
     return ", ".join(names[:_MAX_HOSTS_LISTED]) + f" and {len(names) - _MAX_HOSTS_LISTED} more" * (
         len(names) > _MAX_HOSTS_LISTED

@@ -15,16 +15,12 @@ _DIGEST_SIZE = 32
 
 
 def admin_secret(membership_path: str) -> bytes:
-    """Return the authority's secret key, or b"" unless this host is an admin and still a member.
-
-    Raises SwitchError if the trust file cannot be read.
-    """
+    """Return the authority's secret key, or b"" unless this host is an admin and still a member. Raises SwitchError."""
     stored = trust_file.load(membership_path)
     return stored.authority_secret if stored and not stored.is_removed else b""
 
 
 def prove(secret: bytes, id_: str, packed: bytes) -> bytes:
-    """Return the proof of the serialized version `packed`."""
     from appswitch.trust import signing  # imported lazily, because few clusters need it
 
     digest = hashlib.sha256(packed).digest()

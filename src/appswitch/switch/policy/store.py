@@ -1,6 +1,7 @@
 """Makes all changes to this host's policy: applies new versions, and adopts those that other hosts offer.
 
-A file lock admits one process at a time. A version is announced to other hosts last, after it is in force here.
+A file lock admits one process at a time. A version is announced last, in this host's *head* record, once it is in force
+here. To *cut* is to close the open connections that it denies. A *proof* is an admin host's signature of it.
 """
 
 from __future__ import annotations
@@ -28,23 +29,19 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.policy")
 
-#: Seconds to wait for the supervisor and the router to withdraw the claims that new `[[owner]]` entries deny.
+#: Seconds for the supervisor and the router to withdraw the names and addresses that new `[[owner]]` entries deny.
 _WITHDRAWAL_TIMEOUT = 2.0
 
 
 @dataclass(frozen=True, slots=True)
 class Store:
-    """This host's policy versions, on disk and in the service table.
-
-    `path` is the history file. `cluster` is the label of this host's cluster, or "", and `founder` means that this host
-    created it. `membership_path` is the file that records the cluster.
-    """
+    """This host's policy versions, on disk and in the service table."""
 
     view: View
     table: Table
-    path: str
-    cluster: str = ""
-    founder: bool = False
+    path: str  # the history file
+    cluster: str = ""  # the label of this host's cluster, if any
+    founder: bool = False  # whether this host created the cluster
     membership_path: str = ""
 
     @property
@@ -92,10 +89,7 @@ class Store:
     def apply(
         self, text: str, *, after: str | None, cutting: bool, user: str, note: str, allow_unknown_keys: bool = False
     ) -> CutReport:
-        """Enforce and announce a new version. Raises SwitchError if it is refused, or OSError if it cannot be saved.
-
-        `after` is the id of the version that the user last saw, which must still be the current one.
-        """
+        """Enforce and announce a new version, if `after` is still the current id. Raises SwitchError or OSError."""
         if self.table.trust.authority() and not self._admin_secret():
             raise SwitchError(
                 "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
@@ -205,7 +199,7 @@ class Store:
             self._enforce(version, _parse_version(updated, current))
             missed = (updated.version(id_) for id_ in updated.packed if is_behind(previous.current, id_))
             report = self._cut(current) if version.cut or any(skipped.cut for skipped in missed) else None
-        elif self.table.policy.lacks_owners():
+        elif self.table.policy.lacks_owners():  # an older release stored it without its `[[owner]]` entries
             self._enforce(updated.version(current), _parse_version(updated, current))
         try:
             # After a failed fsync the file may look right without being on disk.
@@ -224,7 +218,6 @@ class Store:
         failure: PolicyFailure | None = None,
         cut: CutReport | None = None,
     ) -> None:
-        """Log any new conflicts, and announce the history to other hosts."""
         reported = exchange.head_of(self.table).overruled
         for id_ in updated.conflicts():
             if id_ not in reported and updated.current:
@@ -243,7 +236,7 @@ class Store:
             return
         if had_owners or new_owners:
             changes.wait_until_handled(self.table.directory, changes.ACCESS, _WITHDRAWAL_TIMEOUT)
-        compiled.wait(self.table.directory, self.table.version())
+        compiled.wait(self.table.directory, self.table.version())  # for the BPF maps of `--generator kernel`
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)

@@ -1,7 +1,4 @@
-"""Publishes this host's user names and capabilities as records, which the service table replicates to all hosts.
-
-Policy rules can match user names. Publishing them makes every host use the same name for a program's uid.
-"""
+"""Publishes this host's capabilities and user names to all hosts, so that policy rules see one name for a uid."""
 
 from __future__ import annotations
 
@@ -29,9 +26,7 @@ def publish_local(table: Table, uids: Iterable[int]) -> bool:
 
 
 def look_up(table: Table, uids: Iterable[int]) -> None:
-    """Publish the names that are still unknown, from the sources in nsswitch.conf(5). This may block for a long
-    time.
-    """
+    """Publish the names that are still unknown, from the sources in nsswitch.conf(5). This may block for long."""
     for uid in uids:
         if not table.records.get(USERS, str(uid)):
             _put_if_changed(table, str(uid), name_of(uid))

@@ -1,4 +1,4 @@
-"""The settings that a switch runs with, and their form in the keeper's state."""
+"""The settings that a switch runs with, and the form in which the keeper process stores them for later supervisors."""
 
 from __future__ import annotations
 

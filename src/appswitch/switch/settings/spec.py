@@ -112,7 +112,7 @@ def _effective_gid(texts: Sequence[str]) -> list[str]:
 
 
 class SwitchSpec(Spec):
-    """The settings of the switch itself. An attribute's name is its key in the keeper's state."""
+    """The settings of the switch itself. Attribute names are stored as keys, and must survive upgrades."""
 
     network = Setting(
         "--range CIDR",

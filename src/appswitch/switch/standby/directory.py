@@ -38,7 +38,6 @@ class StandbyDirectory:
 
     @classmethod
     def of(cls, switch: RunDir) -> StandbyDirectory:
-        """Open the existing standby directory of this switch."""
         return cls(switch.standby)
 
     @classmethod
@@ -78,9 +77,7 @@ class StandbyDirectory:
                 path.unlink()
 
     def return_mounted(self, switch: RunDir) -> None:
-        """Move the mounted inodes into a new switch's run directory, keeping its contents. Raises OSError on
-        failure.
-        """
+        """Move the mounted inodes into a new switch's run directory, keeping its contents. Raises OSError."""
         resolv_conf.overwrite(self.run_dir.resolv_conf, Path(switch.resolv_conf).read_text())
         os.replace(self.run_dir.resolv_conf, switch.resolv_conf)
         aside = f"{self.run_dir}/aside"

@@ -86,7 +86,7 @@ class Standby(WorkerLoop):
         self._events.watch(sigterm_fd, lambda _: self._exit())
         if not self._worker.programs:
             self._exit()
-        self.run_in_python()  # the compiled core would bypass the `decide` override
+        self.run_in_python()  # the loop's C version would bypass the `decide` override
 
     def _adopt_program(self, entry: ProgramEntry, stored: dict[str, list[int]]) -> None:
         """Attach one program, without `--wait-for` and health checks. `stored` has its last worker's descriptors."""
@@ -172,7 +172,6 @@ def _remove_cgroup(cgroup_fd: int) -> None:
 
 
 def _drop(fd_store: FdStore, key: str) -> None:
-    """Remove `key` from the store, and close its descriptors."""
     for fd in fd_store.pop(key, StoredItem()).fds:
         os.close(fd)
 

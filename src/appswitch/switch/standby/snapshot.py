@@ -73,7 +73,7 @@ class Snapshot:
             )
         for key, item in with_prefix(fd_store, "worker/").items():
             if f"program/{(number := item.document['number'])}" in items:
-                # A listener's other descriptors belong to its real port, where other hosts connect.
+                # A listener's other descriptors belong to its TCP port for other hosts.
                 items[f"socket/{number}/{key.partition('/')[2]}"] = StoredItem({}, item.fds[:1])
         return cls(items)
 
@@ -115,10 +115,7 @@ class Snapshot:
 
     @classmethod
     def receive(cls, sock: socket.socket) -> Snapshot:
-        """Receive a snapshot, whose descriptors the caller then owns.
-
-        Raises OSError if the transfer fails, or ValueError if this version cannot read the format.
-        """
+        """Receive a snapshot, and own its descriptors. Raises OSError, or ValueError for an unknown format."""
         if not (data := sock.recv(4096)):
             raise wire.PeerClosed("the standby process closed the connection")
         header = json.loads(data)
@@ -147,7 +144,6 @@ class Snapshot:
 
 
 def entries_of(fd_store: FdStore) -> list[ProgramEntry]:
-    """Return the programs recorded in the store."""
     return [
         ProgramEntry.of(int(number), item.document, item.fds)
         for number, item in with_prefix(fd_store, "program/").items()
@@ -160,5 +156,4 @@ def running(fd_store: FdStore) -> list[ProgramEntry]:
 
 
 def item_of(entry: ProgramEntry) -> StoredItem:
-    """Convert a program's entry to an item of the store."""
     return StoredItem(entry.document(), [fd for fds in entry.fds.values() for fd in fds])

@@ -1,4 +1,7 @@
-"""Hands running programs to a standby process when the switch stops, and adopts them when it starts again."""
+"""Hands running programs to a standby process when the switch stops, and adopts them when it starts again.
+
+Their state is read from, and written to, the store of the keeper process. switch/fd_store.py lists its keys.
+"""
 
 from __future__ import annotations
 
@@ -45,9 +48,9 @@ def leave_programs(context: SupervisorContext) -> None:
     context.keeper.put("standby", {})  # so that the next supervisor starts no second one, should this one die
     snapshot, directories = _capture(context)
     _close_host_ports(context)
-    for place in directories:
+    for candidate in directories:
         try:
-            pid = _start_standby(context, snapshot, place)
+            pid = _start_standby(context, snapshot, candidate)
         except (OSError, SwitchError) as error:
             log.error("cannot keep the programs for the next switch in %s: %s", run_dir, error)
         else:
@@ -69,7 +72,7 @@ def _close_host_ports(context: SupervisorContext) -> None:
     for entry in entries_of(context.keeper.stored):
         published_ports.release(entry, ())
     for item in with_prefix(context.keeper.stored, "worker/").values():
-        for fd in item.fds[1:2]:
+        for fd in item.fds[1:2]:  # a listener's second descriptor, if any, is its TCP port for other hosts
             real_port.close(os.dup(fd))
 
 
@@ -92,10 +95,7 @@ def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunD
 
 
 def adopt_programs(context: SupervisorContext, programs: Programs, settings: Settings) -> None:
-    """Take over the programs of a standby process.
-
-    Call it when the policy is loaded and the start cannot fail any more, before the first client is served.
-    """
+    """Take over a standby's programs, after the policy is loaded and the start cannot fail, before serving clients."""
     try:
         snapshot = _fetch(context.run_dir)
     except (OSError, ValueError, SwitchError) as error:
@@ -145,7 +145,7 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     context.children.trust(snapshot.pids)
     programs.pool.distribute(entries)
     for entry in entries:
-        entry.fenced = ""
+        entry.fenced = ""  # it loses any dedicated worker
         # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)

@@ -20,7 +20,7 @@ from appswitch.text import listen_address
 
 log = logging.getLogger("appswitch.supervisor")
 
-#: The keeper holds the listeners under these keys.
+#: Keys in the store of the keeper, the process that holds the listeners across a restart of the supervisor.
 _API, _METRICS = "api", "metrics"
 
 
@@ -71,7 +71,6 @@ class ApiSockets:
         self._watch()
 
     def processes(self) -> list[tuple[str, int]]:
-        """Return the role and process ID of the API process, if it is running."""
         return [("api", self._pid)] if self._pid else []
 
     def close(self) -> None:

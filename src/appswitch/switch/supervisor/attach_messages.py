@@ -1,4 +1,4 @@
-"""Builds the messages that attach a program to the relay and to a worker."""
+"""Builds the messages that pass a program's descriptors to the relay (UDP and DNS) and a worker (trapped calls)."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from appswitch.switch.registry import ProgramEntry
 
 
 def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
+    """With `answer`, the relay confirms the message."""
     [device] = entry.fds["device"]
     return AttachDevice(
         number=entry.number,
@@ -32,6 +33,7 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
 
 
 def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
+    """`again` means that another worker has served the program before."""
     return AttachProgram(
         number=entry.number,
         identity=entry.identity,

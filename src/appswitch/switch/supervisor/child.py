@@ -27,7 +27,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 _PID = struct.Struct("=Q")
 _RING_SIZE = 4096
-#: How many idle workers that exited stay in the ring, because their connections may still be in listeners' queues.
+#: This many retired workers' IDs stay in the ring, because their connections may still be in listeners' queues.
 _MAX_RETIRED_PIDS = 512
 
 #: The number of messages that are read from one child in one turn of the loop.
@@ -143,7 +143,7 @@ class Child:
         if self.control is None:
             return []
         try:
-            self.control.shutdown(socket.SHUT_RDWR)  # closing is not enough, because the keeper has a copy
+            self.control.shutdown(socket.SHUT_RDWR)  # closing is not enough: the keeper process has a copy
         except OSError:
             pass  # the child has exited
         fd = self.control.detach()
@@ -157,9 +157,7 @@ class Child:
             self.control = None
 
     def send(self, number: int, message: Message) -> bool:
-        """Send or queue a message, and return whether any is queued. Its descriptors must stay open until it is
-        sent.
-        """
+        """Send or queue a message about program `number`; keep its descriptors open. Return whether any is queued."""
         if self.control is None:
             return False
         self._queue.append((number, *codec.encode(message)))

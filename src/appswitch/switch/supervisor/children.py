@@ -1,4 +1,7 @@
-"""Starts the supervisor's child processes, exchanges messages with them, and restarts them when they exit."""
+"""Starts the supervisor's child processes, exchanges messages with them, and restarts them when they exit.
+
+Their pidfds and channels are copied to the keeper process, so that the next supervisor finds them after a crash.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: The minimum number of seconds between two restarts that a child requests.
 _MIN_RENEW_INTERVAL = 600.0
-#: Half of the ring of process IDs, so that the running workers stay in it.
+#: Half of `PidRing`, so that the running workers' IDs stay in it.
 _MAX_INHERITED_PIDS = 2048
 
 
@@ -168,7 +171,6 @@ class Children:
             child.kill()
 
     def _receive_remaining(self, child: Child) -> None:
-        """Handle the messages that a child sent before it exited."""
         channel, child.control = child.control, None
         if channel is None:
             return

@@ -1,6 +1,7 @@
-"""The supervisor's side of clustering: joins and leaves, saves the membership, and runs the router.
+"""The supervisor's side of clustering: joins and leaves, saves the membership, and runs the router process.
 
-The router process speaks to the other hosts. This host's address and keys go from it to the workers and the relay.
+The router speaks to the other hosts, and reports this host's address and keys (the *node*), which are passed on to the
+other children. A *seed* is the address of a member to join through; the *ring* is the cluster's set of keys.
 """
 
 from __future__ import annotations
@@ -48,7 +49,7 @@ _NOT_IN_A_CLUSTER = (
 
 
 class Cluster:
-    """Runs the router while this switch is a member. The membership is saved at `membership_path`."""
+    """Runs the router while this switch is a member. The keeper process stores the state for the next supervisor."""
 
     def __init__(self, context: SupervisorContext, membership_path: str) -> None:
         self._run_dir, self._file = (
@@ -107,7 +108,6 @@ class Cluster:
         self._children.start(self.router)
 
     def resume(self) -> None:
-        """Restore the previous supervisor's membership, if it had one."""
         item = self._keeper.stored.get("cluster")
         if item is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
@@ -269,7 +269,6 @@ class Cluster:
     # Messages from and to the router
 
     def on_router_start(self) -> None:
-        """Send a new router its configuration."""
         assert self.membership is not None
         must_join = self._must_join and self.pending
         start = messages.StartRouter(
@@ -278,7 +277,6 @@ class Cluster:
         self._children.send(self.router, 0, start)
 
     def on_router_message(self, message: Message) -> None:
-        """Handle a message from the router."""
         member = self.membership
         match message:
             case messages.Joined() if self.pending and not self._leaving:
@@ -349,12 +347,10 @@ class Cluster:
         return self._node
 
     def on_child_start(self, child: Child) -> None:
-        """Send this host's address and keys to a child that has just started."""
         if self._node.host:
             self._send_node(child)
 
     def on_node_applied(self, child: Child) -> None:
-        """Note that a child has applied a `SetNode` message."""
         self._unacknowledged[child] = max(0, self._unacknowledged[child] - 1)
         self._confirm_keys()
 
@@ -457,7 +453,6 @@ class Cluster:
             client.sock.close()
 
     def _join_result(self) -> dict[str, Any] | None:
-        """Return `summary`, with a `remark` if there is a warning."""
         result = self.summary()
         if result is not None and (remark := address_range.mismatch_warning(self._network, result["label"])):
             result["remark"] = remark

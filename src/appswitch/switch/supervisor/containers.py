@@ -19,9 +19,9 @@ from appswitch.switch.supervisor.sandboxes import SandboxTracker
 def serve_runtime(
     context: SupervisorContext, sandboxes: SandboxTracker, client: ControlClient, request: ServeContainer
 ) -> None:
-    """Pass the connection of `appswitch-runc` to a new process. Raises SwitchError if it is refused."""
+    """Pass the connection of `appswitch-runc`, the OCI runtime, to a new process. Raises SwitchError if refused."""
     _check_root(client)
-    if request.firewalled is not None:  # this variant comes from that new process
+    if request.firewalled is not None:  # that new process reports a network namespace with a firewall
         sandboxes.isolate(request.firewalled)
         context.control.reply(client, {"ok": True})
         return

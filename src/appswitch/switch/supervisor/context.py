@@ -16,7 +16,7 @@ from appswitch.switch.supervisor.roles import Roles
 
 @dataclass(frozen=True, slots=True)
 class SupervisorContext:
-    """None of these knows the components: each reports its events to `Supervisor`, which passes them on."""
+    """These objects never call a component directly: they report events to `Supervisor`, which passes them on."""
 
     run_dir: RunDir
     registry: Registry

@@ -83,7 +83,6 @@ class ControlServer:
         self._acceptor: Acceptor | None = None
 
     def open(self, listener: socket.socket) -> None:
-        """Start accepting clients."""
         self._listener = listener
         # Accept one client per turn, so that a burst waits in the kernel's queue and does not count against the limits.
         self._acceptor = Acceptor(
@@ -99,7 +98,6 @@ class ControlServer:
         self.drop(client)
 
     def reset_timeout(self, client: ControlClient) -> None:
-        """Restart the client's timeout."""
         self._loop.cancel(self._clients.get(client, 0))
         self._clients[client] = self._loop.call_later(CLIENT_TIMEOUT, partial(self._on_timeout, client))
 
@@ -120,7 +118,6 @@ class ControlServer:
         self.drop(client)
 
     def drop(self, client: ControlClient) -> None:
-        """Close the connection."""
         if self.release(client):
             self._loop.close_later([client.sock.detach()])
 

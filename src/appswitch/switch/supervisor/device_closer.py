@@ -1,7 +1,6 @@
-"""Closes the network devices of exited programs in a separate process.
+"""Closes the network devices of exited programs in a separate process, because the last close(2) takes 10-30 ms.
 
-The last close(2) of a device blocks for 10 to 30 ms. The relay and the keeper close their copies as soon as the program
-exits, so after a short delay the copies here are the last ones.
+The switch's other processes close their copies when the program exits, so after a short delay these are the last.
 """
 
 from __future__ import annotations
@@ -27,8 +26,6 @@ _TUNSETPERSIST = 0x400454CB
 
 
 class DeviceCloser:
-    """Collects the descriptors of devices, and closes them in batches."""
-
     def __init__(self, loop: SupervisorLoop, forks: Forks) -> None:
         self._forks = forks
         self._fds: list[int] = []
@@ -49,10 +46,10 @@ class DeviceCloser:
 
     def _close_in_child(self, fds: list[int]) -> None:
         """Fork a process that closes the devices after this process has closed its copies."""
-        wait, hold = os.pipe()
-        with open(wait, "rb"), open(hold, "wb"):
+        read_end, write_end = os.pipe()
+        with open(read_end, "rb"), open(write_end, "wb"):
             try:
-                self._forks.spawn("appswitch-end", partial(_close_later, wait, fds), [wait, *fds])
+                self._forks.spawn("appswitch-end", partial(_close_later, read_end, fds), [read_end, *fds])
             except OSError as error:
                 log.error("cannot start a process to close %d devices: %s", len(fds), error)
                 self.add(fds)
@@ -68,10 +65,9 @@ def _close_later(wait: int, fds: list[int]) -> None:
 
 
 def close_devices(fds: Iterable[int]) -> None:
-    """Close what may be the last descriptors of devices.
+    """Close devices. A TUN device is first made persistent, or its close would block all network configuration.
 
-    A persistent TUN device is destroyed with its network namespace, in batches, by a kernel thread. Otherwise each
-    close would block all network configuration on this host.
+    A kernel thread then destroys it with its network namespace, in a batch.
     """
     for fd in fds:
         with suppress(OSError):  # not a TUN device

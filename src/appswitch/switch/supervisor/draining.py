@@ -1,4 +1,7 @@
-"""Handles `drain`, `undrain` and `stop` (model.draining). The state is in the table, so it survives a restart."""
+"""Handles `drain`, `undrain` and `stop`. A drained program gets no new connections; `stop` then terminates it.
+
+The state is a *mark* on the program or the host in the service table (model.states), so it survives a restart.
+"""
 
 from __future__ import annotations
 
@@ -38,15 +41,12 @@ class Draining:
 
     def __init__(self, context: SupervisorContext, view: Callable[[], View], save_host: Callable[[], None]) -> None:
         self._context, self._view, self._save_host = context, view, save_host
-        #: The programs for which a `stopping` process is running.
+        #: The programs that a forked process (`stopping.run`) is waiting for.
         self._stopping: set[int] = set()
         self.stopped: list[int] = []
 
     def handle(self, client: ControlClient, drain: Drain) -> None:
-        """Apply the request, and reply with the new state of the selected programs. Raises SwitchError if it fails.
-
-        With `list_skipped`, the reply has a row {"skipped": reason} for each program of another user.
-        """
+        """Apply it, and reply with the new states. `list_skipped` adds other users' programs. Raises SwitchError."""
         context = self._context
         request = DrainRequest(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
         if request.is_for_host and request.action not in (draining.DRAIN, draining.UNDRAIN):
@@ -81,6 +81,7 @@ class Draining:
             self.stopped = [number for number in self.stopped if number not in numbers]
 
     def _select(self, request: DrainRequest, uid: int | None) -> tuple[list[ProgramEntry], list[str]]:
+        """Return the selected programs that `uid` may drain (None: all), and a message for each of the others."""
         registry = self._context.registry
         matching = {
             entry.number: entry.identity
@@ -89,17 +90,21 @@ class Draining:
             and request.selects(entry.number, entry.identity)
             and _contains_process(entry, request.pid)
         }
-        own = draining.permitted(request, matching, uid)
+        permitted = draining.permitted(request, matching, uid)
         skipped = [
-            draining.not_permitted_message(request, matching[number]) for number in sorted(matching.keys() - own)
+            draining.not_permitted_message(request, matching[number]) for number in sorted(matching.keys() - permitted)
         ]
-        return [registry.entries[number] for number in own], skipped
+        return [registry.entries[number] for number in permitted], skipped
 
     def start_stopping(self) -> None:
         """Start a `stopping` process for the programs that are being stopped and do not have one."""
         context, view = self._context, self._view()
         with closing(Table(context.run_dir.table, readonly=True)) as table:
-            entries = [one for one in view.entries if one.number not in self._stopping and stopping.pending(table, one)]
+            entries = [
+                program
+                for program in view.entries
+                if program.number not in self._stopping and stopping.pending(table, program)
+            ]
         if not entries:
             return
         keep = [fd for entry in view.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]

@@ -42,7 +42,7 @@ class Forks:
         death_signal: signal.Signals | None = None,
         on_exit: OnExit = lambda _: None,
     ) -> ForkedProcess:
-        """Fork a process, and reap it when it exits. Raises OSError."""
+        """Fork a process in which only `keep` stays open, and reap it when it exits. Raises OSError."""
         pid = self.fork(name, body, keep, death_signal)
         process = ForkedProcess(pid, os.pidfd_open(pid))
         self.watch(process.pidfd, on_exit)

@@ -1,4 +1,9 @@
-"""The supervisor's side of the gateway process: stores its ports, and tracks former gateways that are draining."""
+"""Starts the gateway process, and stores its sockets in the keeper, a process that outlives the supervisor.
+
+The gateway *splices* connections: it copies data between two sockets, for traffic from and to the outside, or when a
+worker sends it a pair over the splice queue. After a crash or an upgrade, the previous supervisor's gateway keeps
+running as a *former* gateway until its connections have closed.
+"""
 
 from __future__ import annotations
 
@@ -22,7 +27,7 @@ class GatewayLink:
         self._child = context.roles.gateway
 
     def start(self, *, has_roles: bool) -> None:
-        """Start the gateway now if the host has a gateway role, or else when a worker first needs a splice."""
+        """Start it now if this host is an ingress or egress gateway (`has_roles`), or else at the first splice."""
         if has_roles:
             self._children.start(self._child)
         else:
@@ -30,11 +35,11 @@ class GatewayLink:
 
     def _on_first_splice(self, _events: int) -> None:
         self._loop.forget(self._queue()[1])
-        if self._keeper.stored.keys().isdisjoint(("end", "way")):
+        if self._keeper.stored.keys().isdisjoint(("end", "way")):  # these keys mean: stopping, upgrading
             self._children.start(self._child)
 
     def _queue(self) -> list[int]:
-        """Return the workers' and the gateway's end of the splice queue, which survives a restart of either."""
+        """Return the splice queue, a socket pair that survives restarts: [the workers' end, the gateway's end]."""
         if _QUEUE not in self._keeper.stored:
             pair = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
             self._keeper.put(_QUEUE, {}, [end.detach() for end in pair])
@@ -47,14 +52,13 @@ class GatewayLink:
         """Let the previous supervisor's gateway finish its connections, instead of waiting for its exit."""
         key = f"child/{self._child.role}"
         if (item := self._keeper.stored.get(key)) is not None:
-            self._keeper.put(f"{_FORMER}{item.document['pid']}", {}, item.fds[:1])
+            self._keeper.put(f"{_FORMER}{item.document['pid']}", {}, item.fds[:1])  # its pidfd, not its channel
             self._keeper.drop(key)
             self._loop.close_later(item.fds[1:])
         for pid, item in with_prefix(self._keeper.stored, _FORMER).items():
-            self._loop.watch(item.fds[0], select.EPOLLIN, partial(self._drop, _FORMER + pid))
+            self._loop.watch(item.fds[0], select.EPOLLIN, partial(self._drop, _FORMER + pid))  # when it exits
 
     def former_pids(self) -> list[int]:
-        """Return the process IDs of the former gateways."""
         return [int(pid) for pid in with_prefix(self._keeper.stored, _FORMER)]
 
     def kill_former(self) -> None:
@@ -68,6 +72,7 @@ class GatewayLink:
         self._children.send(self._child, 0, messages.StartGateway())
 
     def on_message(self, message: messages.Keep | messages.Forget) -> None:
+        """Store (`Keep`) or close (`Forget`) the sockets of one port, which a restarted gateway gets back."""
         self._drop(_PORT + message.key)
         if isinstance(message, messages.Keep) and message.fds:
             self._keeper.put(_PORT + message.key, {}, message.fds)

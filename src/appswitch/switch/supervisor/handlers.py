@@ -1,7 +1,4 @@
-"""The table that maps each type of control request to its handler.
-
-A handler replies to its client, now or later. If it raises SwitchError, the client gets that error and is dropped.
-"""
+"""Maps each type of control request to its handler, which replies now or later, or raises SwitchError to refuse."""
 
 from __future__ import annotations
 

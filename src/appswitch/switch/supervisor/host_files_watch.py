@@ -44,8 +44,6 @@ class HostsEntry(NamedTuple):
 
 
 class HostFiles:
-    """Watches /etc once `open` has been called."""
-
     def __init__(self, run_dir: RunDir, registry: Registry, loop: SupervisorLoop, forks: Forks) -> None:
         self._run_dir, self._registry, self._loop, self._forks = run_dir, registry, loop, forks
         self._fd = -1
@@ -119,22 +117,22 @@ def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str
 
 
 def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, HostsEntry]:
-    """Return the programs by network namespace, which all processes of a program share."""
-    file_ids = {}
+    """Return the programs by the inode of their network namespace, which all processes of a program share."""
+    programs = {}
     for entry in entries:
         program = HostsEntry(entry.hostname, unpack(entry.identity.vip), entry.identity.uid)
         try:
             if entry.attached:
                 fd = fcntl.ioctl(entry.diags.queries, SIOCGSKNS)
-                file_ids[os.fstat(fd).st_ino] = program
+                programs[os.fstat(fd).st_ino] = program
                 os.close(fd)
             else:  # it is starting, and may already have its mounts
-                file_ids[namespace_of(entry.pid)] = program
+                programs[namespace_of(entry.pid)] = program
         except OSError:
             pass  # it has exited
     for other in (0, _inode("self", "net")):
-        file_ids.pop(other, None)
-    return file_ids
+        programs.pop(other, None)
+    return programs
 
 
 def _namespaces(programs: dict[int, HostsEntry]) -> Iterator[tuple[int, HostsEntry]]:

@@ -30,7 +30,6 @@ class Strikes:
         self._times[uid] = [*recent, now][-MAX_STRIKES:]
 
     def exceeded(self, uid: int, now: float) -> bool:
-        """Return whether the user has reached the limit."""
         times = self._times.get(uid, [])
         return len(times) == MAX_STRIKES and times[0] > now - STRIKE_WINDOW
 
@@ -51,7 +50,6 @@ class Isolation:
             self._make()
 
     def is_shared(self, child: Child) -> bool:
-        """Return whether this worker serves all programs."""
         return child in self._workers[: self._shared_count]
 
     def on_stall(self, child: Child, number: int, cause: str) -> int | None:
@@ -80,7 +78,6 @@ class Isolation:
         return index
 
     def is_needed(self, child: Child) -> bool:
-        """Return whether this worker must be running."""
         return self.is_shared(child) or bool(self._registry.programs_of(self._workers.index(child)))
 
     def on_program_exit(self, entry: ProgramEntry) -> None:

@@ -1,10 +1,9 @@
-"""The supervisor's connection to its keeper. State that is stored here survives the death of either one.
+"""The supervisor's link to the keeper, a process that holds a copy of its state. Each restarts the other.
 
 When `put` returns, the state is queued in the kernel for the keeper. A keeper that dies, reads nothing for a second or
-does not reply is replaced. The new one is executed, so that it does not inherit the supervisor's stack and heap.
-
-It is only forked if executing it has just failed, or if the installation has changed on disk: a restart must neither
-depend on files that are gone, nor upgrade the switch unasked.
+does not reply is replaced by fork and exec, so that it does not inherit the supervisor's stack and heap. The exec is
+skipped if it has just failed, or if the installation has changed on disk: a restart must neither depend on files that
+are gone, nor upgrade the switch unasked.
 """
 
 from __future__ import annotations
@@ -109,10 +108,10 @@ class KeeperLink:
 
     def sync(self, then: Callable[[], None]) -> None:
         """Call `then` when the keeper has read all messages so far, or has died and is about to be replaced."""
-        self.drop("sync", then)
+        self.drop("sync", then)  # there is no such item, but the keeper replies in order
 
     def upgrade(self, python: str, path: str, then: OnUpgraded) -> None:
-        """Have the keeper execute that of the AppSwitch at `path`, and call `then` with the outcome."""
+        """Make the keeper exec the version of AppSwitch at `path`, and call `then` with the outcome."""
         self._upgrade = messages.Upgrade(python, path), then
         if self._link is None:
             self._finish_upgrade("its keeper has just died: try again")
@@ -214,21 +213,21 @@ class KeeperLink:
         """Start a new keeper, which inherits the stored state."""
         if has_changed := installation.has_changed():
             log.warning("AppSwitch has changed in %s: to load it, run `appswitch up --upgrade`", installation.PATH)
-        # Until the switch is up, the stored settings lack those that only its first start needs.
+        # "control" is stored once the switch is up. Until then, the stored settings are not enough to start it.
         self._was_executed = may_execute and not has_changed and "control" in self.stored
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
-        own = os.pidfd_open(os.getpid())
-        body = partial(self._run_keeper, ProcessLink(theirs, os.getpid(), own))
+        own_pidfd = os.pidfd_open(os.getpid())
+        body = partial(self._run_keeper, ProcessLink(theirs, os.getpid(), own_pidfd))
         try:
             with theirs:
-                pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.stored), theirs.fileno(), own])
+                pid = self._forks.fork(keeper.NAME, body, [*descriptors(self.stored), theirs.fileno(), own_pidfd])
         except OSError as error:
             ours.close()
             log.error("the keeper cannot be started: %s", error)
             self._loop.call_later(FORK_RETRY, partial(self._start, may_execute=may_execute))
             return
         finally:
-            os.close(own)
+            os.close(own_pidfd)
         self._adopt(ProcessLink(ours, pid, os.pidfd_open(pid)))
         self._start_timeout.start(_START_TIMEOUT)
 

@@ -1,6 +1,7 @@
-"""The supervisor's side of the kernel generator: attaches BPF hooks to each program's cgroup, and runs the compiler.
+"""Serves programs of `--generator kernel`, whose connections BPF programs on their cgroup (*hooks*) decide.
 
-Every such program holds descriptors of the same hooks, so they stay loaded until the last program exits.
+The *compiler* is the child process that writes the service table's decisions into the hooks' BPF maps. All such
+programs hold descriptors of the same hooks, so these stay loaded until the last program exits.
 """
 
 from __future__ import annotations
@@ -62,29 +63,29 @@ class KernelPrograms:
 
     def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
         """Attach the hooks to a program's cgroup, and add their descriptors to `fds`. Raises SwitchError on failure."""
-        wanted = entry.options.generator == KERNEL
-        if [len(fds["cgroup"]), len(fds["fallback"])] != [wanted] * 2 or not all(
+        uses_hooks = entry.options.generator == KERNEL
+        if [len(fds["cgroup"]), len(fds["fallback"])] != [uses_hooks] * 2 or not all(
             map(program_cgroup.is_group, fds["cgroup"])
         ):
             raise SwitchError("the program's descriptors are malformed: use the same version of both")
-        if not wanted:
+        if not uses_hooks:
             return
         if not is_in_switch_namespace(view(fds["fallback"][0])):
             raise SwitchError(
                 "--generator kernel needs the switch's network namespace, and this process is in another (in a systemd "
                 "unit, PrivateNetwork=): start it there, or leave the option out"
             )
-        own: list[int] = []
+        hook_fds: list[int] = []
         try:
-            own.extend(map(os.dup, shared) if (shared := self._hooks()) else hooks.load())
-            hooks.Hooks(own).attach(fds["cgroup"][0], entry.number, entry.identity, view(fds["fallback"][0]))
+            hook_fds.extend(map(os.dup, shared) if (shared := self._hooks()) else hooks.load())
+            hooks.Hooks(hook_fds).attach(fds["cgroup"][0], entry.number, entry.identity, view(fds["fallback"][0]))
         except OSError as error:
-            self._loop.close_later(own)
+            self._loop.close_later(hook_fds)
             raise SwitchError(
                 f"the kernel generator is not available ({error.strerror}): see `appswitch doctor`, or leave "
                 "--generator kernel out"
             ) from None
-        fds["hooks"] = own
+        fds["hooks"] = hook_fds
 
     def start_if_wanted(self) -> None:
         if not self.is_wanted():
@@ -128,6 +129,7 @@ class KernelPrograms:
         return self.is_wanted()
 
     def _clean_up(self) -> None:
+        """Withdraw the records of BPF-guarded listeners (`GATES`) and the maps' version, and release all waiters."""
         if compiled.read(self._run_dir.table) is not None:
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:
                 for record in table.records.of_kind(compiled.GATES):

@@ -1,8 +1,8 @@
-"""Answers the compiled launcher (native/launcher/), which sends the arguments of `appswitch run` unparsed.
+"""Answers the launcher (native/launcher/), a C version of `appswitch run` that sends its arguments unparsed.
 
-`launch-check` changes nothing, and says where the command begins. `launch-veth` describes the device for a user
-without TUN. `launch` registers the program, and returns what the launcher needs to confine it.
-After any refusal the launcher executes Python, which reports the error to the user.
+`check` changes nothing, and says where the command begins. `describe_veth` describes the device for a user without TUN.
+`register` registers the program, and returns what the launcher needs to confine it. After any refusal the launcher
+executes Python, which reports the error to the user.
 """
 
 from __future__ import annotations

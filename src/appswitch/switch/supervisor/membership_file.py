@@ -56,6 +56,6 @@ class MembershipFile:
 
 
 def _essentials(member: Membership) -> Membership:
-    """Return the membership without the parts that gossip and the settings file supply again."""
+    """Return the membership without what gossip (seeds, key usage) and the settings file (an absolute path) restore."""
     options = {name: option for name, option in member.options.items() if not os.path.isabs(option.origin)}
     return replace(member, seeds=(), wear={}, options=options)

@@ -1,7 +1,7 @@
 """Handles the `kubernetes` request, in which the node agent reports Services and pods under a lease.
 
-A connection first sends the whole state, and then changes. A request with `lease` completes a report. When the lease
-expires, ClusterIPs fall back to kube-proxy and pods to the pod network. Open connections are not affected.
+A connection first sends the whole state, then changes; None deletes an entry. A nonzero `lease` completes a report.
+When it expires, ClusterIPs fall back to kube-proxy and pods to the pod network. Open connections are not affected.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The `open` request: does what `--open PORT` does, for a program that already runs."""
+"""The `open` request: like `--open PORT`, it lets a browser on this host reach a program, but one that already runs."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from appswitch.table.store import Table
 
 
 class OpenRequests:
-    """Handles `open`. `save` stores a program in the keeper, and `remove` removes programs that have exited."""
+    """`save` stores a program's entry for the next supervisor, and `remove` removes programs that have exited."""
 
     def __init__(
         self,
@@ -51,6 +51,7 @@ class OpenRequests:
         self._context.control.reply(client, {"ok": True})
 
     def _open(self, entry: ProgramEntry, wanted: Opening, uid: int) -> None:
+        """Bind the host addresses (`places`) for the port, record them, and pass the sockets to the worker."""
         context, entries = self._context, self._context.registry.entries.values()
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
         if not set(wanted.places()).isdisjoint(entry.places):
@@ -58,15 +59,15 @@ class OpenRequests:
         conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
         if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
             self._remove(ended)
-        before = len(entry.places)
+        held_count = len(entry.places)
         published_ports.add(entry, wanted.places(), entries, uid)
         try:
             with closing(Table(context.run_dir.table)) as table:
                 table.put_program(entry.number, replace(entry, options=options).record())
         except OSError as error:
-            context.loop.close_later(published_ports.release(entry, entries, keep=before))
+            context.loop.close_later(published_ports.release(entry, entries, keep=held_count))
             raise Refusal(f"cannot record the port ({error.strerror}): free space in the run directory") from None
         entry.options = options
         self._save(entry)
-        added = messages.OpenPorts(entry.number, entry.places[before:], entry.fds["ports"][before:])
+        added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:])
         context.children.send(context.roles.workers[entry.worker], entry.number, added)

@@ -23,7 +23,7 @@ OnMessage = Callable[[Child, Message], None]
 
 
 def await_orphans(keeper: KeeperLink, workers: Iterable[Child], on_message: OnMessage) -> None:
-    """Wait for the previous supervisor's children, killing them if necessary, and pass on the workers' messages."""
+    """Wait for the children, or kill them. The keeper process has stored [pidfd, channel if open] for each."""
     orphans = with_prefix(keeper.stored, "child/")
     poll = select.poll()
     for item in orphans.values():

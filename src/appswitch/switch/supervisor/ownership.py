@@ -1,7 +1,7 @@
-"""Withdraws the names and addresses that the policy's owner rules take from running programs, and restores them.
+"""Withdraws running programs' *claims* (name and address) that the policy reserves for others, and restores them.
 
-A withdrawn claim is not in the table, so it gets no DNS answer and does not block the owner. `policy.verdict` denies
-the program's connections.
+A withdrawn claim is not in the service table, so it gets no DNS answer and does not block the rightful owner.
+`policy.verdict` denies the program's connections.
 """
 
 from __future__ import annotations

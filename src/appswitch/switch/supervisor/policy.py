@@ -31,7 +31,7 @@ _MIN_INTERVAL, _RETRY_DELAY = 0.05, 3.0
 
 
 class PolicyUpdates:
-    """Updates this host's policy whenever another host publishes a new version or a piece of one."""
+    """Updates this host's policy whenever another host announces a version (HEAD) or a part of its text (PIECE)."""
 
     def __init__(
         self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View], membership_path: str
@@ -75,6 +75,7 @@ class PolicyUpdates:
             return requests.answer(self._store(view, table), view.caller_uid, request)
 
     def programs_adopted(self) -> None:
+        """Make the next update check the connections of programs that were taken over from a previous switch."""
         self._adopted = True
         self._request()
 

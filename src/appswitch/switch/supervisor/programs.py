@@ -1,4 +1,8 @@
-"""The life cycle of a program: `register` gives it an identity, `attach` starts serving it, and its exit removes it."""
+"""The life cycle of a program: `register` gives it an identity, `attach` starts serving it, and its exit removes it.
+
+A *worker* answers its trapped system calls, and the *relay* carries its UDP and DNS. The *keeper* process holds copies
+of its state for the next supervisor. `entry.listener` is its seccomp listener, which hangs up when it exits.
+"""
 
 from __future__ import annotations
 
@@ -51,8 +55,6 @@ _REMOVAL_BATCH = 16
 
 
 class Programs:
-    """Assigns each program an identity and a worker, notifies the children, and cleans up after its exit."""
-
     def __init__(
         self, context: SupervisorContext, cluster: Cluster, pool: WorkerPool, isolation: Isolation, shutdown: Shutdown
     ) -> None:
@@ -82,7 +84,6 @@ class Programs:
         self._worker_fds = WorkerFds(context.loop, context.forks, context.keeper, context.children)
 
     def resume(self) -> None:
-        """Take over the programs of the previous supervisor."""
         self._registry.resume(self._keeper.stored)
         self.sandboxes.resume()
         self._worker_fds.resume()
@@ -199,9 +200,7 @@ class Programs:
             raise
 
     def attach(self, client: ControlClient, request: AttachDescriptors) -> None:
-        """Pass a registered program's descriptors to the children. The client gets its reply when they have
-        attached.
-        """
+        """Pass a registered program's descriptors to the children, and reply when they have taken it over."""
         entry = client.entry
         if entry is None or entry.attached:
             raise SwitchError("there is no identity to attach to: use `appswitch run` of the same version")
@@ -244,7 +243,7 @@ class Programs:
             self._remove([entry])
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         shared = len(self._registry.sharing(entry.identity.vip)) > 1
-        has_hooks = "hooks" in entry.fds
+        has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
         self.starting.wait(entry.number, client, shared=shared, also=("compiler",) * has_hooks + ("tracer",) * traced)
         if has_hooks:
             self.kernel.when_compiled(partial(self.starting.on_attached, entry.number, "compiler"))
@@ -304,7 +303,6 @@ class Programs:
         self._remove(batch)
 
     def _remove(self, entries: list[ProgramEntry]) -> None:
-        """Remove all state of programs whose last process has exited."""
         ended = [entry for entry in entries if self._registry.release(entry.number) is not None]
         for entry in ended:
             self._detach(entry)
@@ -368,7 +366,6 @@ class Programs:
     # Workers and the relay
 
     def on_relay_start(self) -> None:
-        """Attach all programs to a new relay."""
         for entry in self._registry.attached():
             self._attach_to_relay(entry)
 
@@ -380,7 +377,7 @@ class Programs:
             self._attach_to_worker(entry, again=True)
 
     def on_stall(self, child: Child, number: int, cause: str) -> None:
-        """Move a program (0 if unknown) that has stalled its worker to a fenced worker."""
+        """Move a program (0 if unknown) that has stalled its worker to a dedicated worker."""
         worker = self._isolation.on_stall(child, number, cause)
         if worker is None:
             return
@@ -395,12 +392,10 @@ class Programs:
             self._children.start(successor)
 
     def _save(self, entry: ProgramEntry) -> None:
-        """Store a program in the keeper, for the next supervisor."""
         fds = [fd for fds in entry.fds.values() for fd in fds]
         self._keeper.put(f"program/{entry.number}", entry.document(), fds)
 
     def on_message(self, child: Child, message: Message) -> None:
-        """Handle a message from a worker or the relay."""
         match message:
             case messages.Attached(number):
                 self.starting.on_attached(number, "relay" if child is self._relay else "worker")

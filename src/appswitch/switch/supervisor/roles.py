@@ -1,4 +1,8 @@
-"""The entry points of the supervisor's children: workers, the relay, the router, the gateway and the compiler."""
+"""The supervisor's children, and their entry points.
+
+Workers answer trapped system calls, the relay carries UDP and DNS, the router talks to other hosts, the gateway
+forwards connections from and to the outside, and the compiler writes the BPF maps of `--generator kernel`.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,6 @@ from appswitch.trap.options import WorkerSettings
 
 
 class Roles:
-    """Holds one `Child` for each role."""
-
     def __init__(self, settings: Settings) -> None:
         self._settings, self._run_dir = settings, settings.run_dir
         self.relay = Child("relay", "appswitch-relay", self._run_relay)

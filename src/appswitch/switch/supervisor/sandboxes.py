@@ -1,6 +1,8 @@
-"""Keeps the table's record of each sandbox (a network namespace that containers share) up to date.
+"""Keeps the service table's record of each *sandbox*, the network namespace that an engine made for a container or pod.
 
-When the engine connects or disconnects a network, the record and the containers' tags follow.
+When the engine connects or disconnects a network (an *attachment*), the record and the containers' tags follow. A
+sandbox's ID is its namespace cookie, and `fds["engine"]` is a socket in it. A *plain* container has no appswitch.*
+label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own.
 """
 
 from __future__ import annotations
@@ -39,7 +41,7 @@ _RETRY_DELAY = 1.0
 
 
 class SandboxTracker:
-    """Tracks the sandboxes of this host. `save` stores a program in the keeper."""
+    """`save` stores a program's entry for the next supervisor."""
 
     def __init__(self, context: SupervisorContext, tagging: Tagging, save: Callable[[ProgramEntry], None]) -> None:
         self._context, self._tagging, self._save = context, tagging, save
@@ -72,7 +74,7 @@ class SandboxTracker:
         """Update the sandbox of a program that has attached or exited. Raises OSError."""
         if entry.container is not None:
             self._update(table, entry.container.sandbox)
-            if not entry.container.is_exec and not entry.container.in_pod:  # it may name others' networks
+            if not entry.container.is_exec and not entry.container.in_pod:  # it may know the names of others' networks
                 for id_ in self._ids(lambda other: any(not each.network for each in other.attachments)):
                     self._update(table, id_)
 
@@ -92,7 +94,7 @@ class SandboxTracker:
         self._refresh({entry.container.sandbox for entry in entries if entry.container})
 
     def isolate(self, id_: int) -> None:
-        """Isolate a sandbox that a native container joins, so that no plain container bypasses its firewall rules."""
+        """Isolate a sandbox that a container with a firewall joins, so that no plain container bypasses its rules."""
         for entry in self._members(id_):
             if entry.container is not None and entry.container.plain and entry.container.access:
                 entry.container = entry.container._replace(access=ISOLATED)
@@ -148,6 +150,7 @@ class SandboxTracker:
             self._context.loop.call_later(0, partial(self._cut, id_, removed))  # no fork while the table is open
 
     def _cut(self, id_: int, removed: set[str]) -> None:
+        """Close, in a forked process, the connections that the sandbox has lost with these addresses."""
         if not (members := self._members(id_)):
             return
         work = partial(disconnect.cut, View(self._context.run_dir, 0, [], 0, 0, members), set(map(pack, removed)))

@@ -25,7 +25,7 @@ EXIT_TIMEOUT = 3.0
 
 
 class Shutdown:
-    """The state of the shutdown, and the clients that wait for it."""
+    """The state of the shutdown. The keeper is the process that holds copies of the supervisor's descriptors."""
 
     def __init__(self, context: SupervisorContext) -> None:
         self._run_dir, self._registry, self._control = context.run_dir, context.registry, context.control
@@ -42,7 +42,7 @@ class Shutdown:
 
     @property
     def may_exit(self) -> bool:
-        """Whether the supervisor is done. In an upgrade a keeper must be alive, or this process has the only copies.
+        """Whether the supervisor is done. An upgrade needs a live keeper, or the descriptors would be lost.
 
         A keeper that is still starting is awaited, because it would hold the switch's ports after `down` returns.
         """
@@ -51,7 +51,6 @@ class Shutdown:
         return self.in_progress and not self._children.alive() and keeper_is_done
 
     def on_removal(self, fd: int, _: int) -> None:
-        """Handle the removal of a file from the run directory."""
         if not self._lost and not self.in_progress and run_dir_watch.lost(fd, self._run_dir):
             log.error("%s was removed: the switch will stop when its last program exits", self._run_dir.control)
             self._lost = True
@@ -81,7 +80,7 @@ class Shutdown:
         """Stop all children and exit, so that the upgraded keeper starts its own. `client` is notified by EOF."""
         self._waiting.append(client)
         self.in_progress = self.is_upgrade = True
-        self._keeper.put("way", {})
+        self._keeper.put("way", {})  # this key tells the keeper that our exit is an upgrade, not a crash
         self._keeper_synced = False
         self._keeper.sync(partial(setattr, self, "_keeper_synced", True))
         self._children.signal_all()
@@ -113,15 +112,14 @@ class Shutdown:
             )
 
     def begin(self, reason: str) -> None:
-        """Start the shutdown, and tell all children to exit."""
         if self.in_progress:
             return
         log.info("going down: %s", reason)
         self.in_progress = True
-        self._keeper.put("end", {})
+        self._keeper.put("end", {})  # if we crash now, this key makes the next supervisor finish the shutdown
         self._control.close("the switch is going down: start it again with `appswitch up`")
         if self._registry.attached() and not self._lost:
             with suppress(OSError, lmdb.Error), closing(Table(self._run_dir.table)) as table:
-                table.records.put(STANDBY, "", True)
+                table.records.put(STANDBY, "", True)  # tell other hosts that the next switch will adopt the programs
         self._children.dismiss_all()
         self._kill_timer.start(EXIT_TIMEOUT)

@@ -1,7 +1,7 @@
-"""Delays the start of a program until the processes that serve it have attached it.
+"""Delays the start of a program until the processes that serve it, such as its worker, have taken it over.
 
-The relay is only awaited if other programs share the virtual IP, because they must reach each other over UDP at once.
-That wait has a timeout, so a stalled relay cannot block starts.
+The relay, which carries UDP, is only awaited if other programs share the virtual IP, because they must reach each other
+at once. That wait has a timeout, so a stalled relay cannot block starts.
 """
 
 from __future__ import annotations
@@ -40,7 +40,6 @@ class StartingPrograms:
         return number in self._relay_timeouts
 
     def on_attached(self, number: int, role: str) -> None:
-        """Note that a role has attached a program."""
         awaited = self._awaited.get(number)
         if awaited is None:
             return  # a restarted process has attached a running program

@@ -16,7 +16,7 @@ def next_targets(
 ) -> list[ProcessInfo]:
     """Return the processes to signal. `first` is the process ID of `run`, and `overdue` is set after the grace period.
 
-    `original` holds the processes that ran when the stop began. Later ones may be part of the shutdown.
+    `original` has the keys of the processes that ran when the stop began. Later ones may be part of the shutdown.
     """
     by_pid = {process.pid: process for process in tree}
 

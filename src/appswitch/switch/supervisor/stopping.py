@@ -1,7 +1,9 @@
 """The process behind `appswitch stop`: waits until programs have no connections, then terminates their processes.
 
-A host that does not know of the stop yet still sends connections. So a program's real ports (host ports for other
-hosts) start refusing before it is signalled, and the connections that reached them by then are awaited, too.
+A host that does not know of the stop yet still sends connections. So a program's *real ports* (host ports for other
+hosts) start refusing before it is signalled, and the connections that reached them by then are awaited, too. Progress
+is saved in the program's `Mark` in the service table: connections are awaited until `until`, and the grace period after
+SIGTERM ends at `overdue_at`.
 """
 
 from __future__ import annotations
@@ -48,7 +50,7 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
             cpu_before = time.process_time()
             now, reachable = time.monotonic(), _reachable(table)
             if all(mark.until is None for mark in marks):
-                busy = {entry.number for entry in entries}  # unknown
+                busy = {entry.number for entry in entries}  # no connections are awaited, so skip the scan
             else:
                 busy = _busy(view, table) if now >= earliest else {row.program for row in table.services()}
             scan = cache(program_processes.scan)
@@ -58,14 +60,14 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
                     continue
                 expired = now >= (mark.until or 0)
                 if expired or (idle and entry.number not in reachable):
-                    new = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
+                    new_mark = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
                 elif idle:
-                    new = mark
+                    new_mark = mark
                     busy.add(entry.number)  # wait for two more polls after its worker has acted
                 else:
                     continue
-                if (new := new._replace(refusing=True)) != mark and pending(table, entry) == mark:
-                    table.marks.put([entry.number], DRAIN, new)
+                if (new_mark := new_mark._replace(refusing=True)) != mark and pending(table, entry) == mark:
+                    table.marks.put([entry.number], DRAIN, new_mark)
                 if entry.number in reachable and (idle or not mark.refusing):
                     changes.wake(table.directory, DRAIN)
             busy_before = busy
@@ -75,7 +77,7 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
 
 
 def _with_real_port(table: Table) -> list[Service]:
-    return [row for row in table.services(proto=TCP) if row.epoch]
+    return [row for row in table.services(proto=TCP) if row.epoch]  # `epoch` is set when the port is opened
 
 
 def _reachable(table: Table) -> set[int]:

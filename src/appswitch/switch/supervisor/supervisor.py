@@ -1,9 +1,8 @@
 """The supervisor: serves the control socket, holds a copy of every program's descriptors, and restarts its children.
 
-It has one thread and one epoll loop, and sets no timer while nothing is pending, so an idle switch never wakes up.
-Work that may be slow, such as a query, runs in a process of its own, and a slow client delays only itself.
-
-Its children exit when it does. The keeper then starts another supervisor, which restarts them from the fd store.
+It has one thread and one epoll loop, and no timer while idle. Slow work, such as a query, runs in a process of its own,
+and a slow client delays only itself. Its children (`roles`) exit when it does. The *keeper* process then starts another
+supervisor, which resumes from the keeper's copy of the state (switch/fd_store.py lists its keys).
 """
 
 from __future__ import annotations
@@ -69,8 +68,7 @@ class Component(NamedTuple):
 class Supervisor:
     """Builds the components, starts them in order, and routes events between them.
 
-    `fd_store` comes from the keeper at the other end of `link`: the previous supervisor's state, or in a new switch
-    little more than the lock. `run_keeper` runs a replacement keeper in a forked process.
+    `fd_store` comes from the keeper at `link`. `run_keeper` runs a replacement keeper in a forked process.
     """
 
     def __init__(
@@ -124,7 +122,6 @@ class Supervisor:
     # Starting and stopping
 
     def _components(self) -> list[Component]:
-        """Return the components in the order in which they start."""
         context, settings, programs = self._context, self._settings, self._programs
         return [
             Component(start=self._handle_signals),
@@ -139,7 +136,7 @@ class Supervisor:
             Component(resume=self._await_orphans),
             Component(create=self._policy.restore, start=self._policy.open),
             Component(start=programs.ownership.open),
-            # Before the workers: one that knows its host from the start can keep its real ports.
+            # Before the workers: one that knows this host's address at its start keeps its ports for other hosts.
             Component(resume=self._cluster.resume),
             Component(start=partial(self._children.start, self._roles.relay)),
             Component(start=programs.pool.start_needed),
@@ -191,7 +188,7 @@ class Supervisor:
         self._context.loop.watch(self._signal_pair[0].fileno(), select.EPOLLIN, self._on_signal)
 
     def _count_restart(self) -> None:
-        if "way" in self._keeper.stored:  # an upgrade, not a crash
+        if "way" in self._keeper.stored:  # this key marks an upgrade, which is not a crash
             self._keeper.drop("way")
         else:
             self._keeper.count_restart()
@@ -276,7 +273,6 @@ class Supervisor:
     # Children
 
     def _on_child_start(self, child: Child) -> None:
-        """Send a new child the state that its role needs."""
         if child is self._roles.relay:
             self._cluster.on_child_start(child)
             self._programs.on_relay_start()
@@ -343,7 +339,6 @@ class Supervisor:
         self._context.loop.close()  # only this copy: the parent's epoll is unaffected
 
     def _view(self) -> View:
-        """Return a snapshot of the supervisor's state, for a query."""
         others = [(child.role, child.pid) for child in self._children.alive()]
         others += [("former gateway", pid) for pid in self._gateway.former_pids()]
         if self._keeper.pid:

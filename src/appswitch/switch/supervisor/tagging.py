@@ -1,4 +1,8 @@
-"""Handles `appswitch tag`. The client gets its reply when the workers, the relay and the hooks use the new tags."""
+"""Handles `appswitch tag`, which changes the tags of running programs.
+
+The new tags go into the service table, then in numbered messages to the program's worker (TCP) and the relay (UDP). The
+client gets its reply when all are confirmed, and the BPF maps of `--generator kernel`, if any, are up to date.
+"""
 
 from __future__ import annotations
 
@@ -27,14 +31,17 @@ from appswitch.text.similar import similar_names
 
 
 def _check_application_keys(keys: list[str], identities: list[Identity]) -> None:
-    """Raise Refusal if these keys would change an application's program, or add a program to an application."""
+    """Raise Refusal if a key is one of the tags that `appswitch app` sets, and a program is in an application."""
     key = next((key for key in keys if key in app_tags.KEYS), None)
     if key is not None and any(app_tags.in_application(identity.name, identity.tags) for identity in identities):
         raise Refusal(f"the tag {key} comes from the application's file: edit that file and run `appswitch app up`")
 
 
 class Tagging:
-    """Changes tags. `save` stores a program in the keeper, and `retagged` is called after a user's change."""
+    """`save` stores a program's entry for the next supervisor, and `retagged` is called after a user's change.
+
+    `when_compiled` calls its argument once the BPF maps match the table.
+    """
 
     def __init__(
         self,
@@ -46,7 +53,7 @@ class Tagging:
         self._when_compiled = when_compiled
         self._context, self._save, self._retagged = context, save, retagged
         self._numbers = count()
-        #: For each client, the messages that children have not confirmed yet, and the reply.
+        #: For each client, the numbers of the unconfirmed messages, and the rows of its reply.
         self._waiting: dict[ControlClient, tuple[set[int], list[wire.Message]]] = {}
 
     def handle(self, client: ControlClient, request: ChangeTags) -> None:
@@ -56,20 +63,22 @@ class Tagging:
             entries = self._select(short_names.full_name(table, target), client.uid)
         if not entries and not request.missing_ok:
             labels = sorted({entry.identity.label for entry in self._context.registry.attached()})
-            near = similar_names(target[:80], labels) if "/" in target else []
-            hint = f"did you mean {near[0]!r}?" if near else "`appswitch ps` shows those that do"
+            suggestions = similar_names(target[:80], labels) if "/" in target else []
+            hint = f"did you mean {suggestions[0]!r}?" if suggestions else "`appswitch ps` shows those that do"
             raise SwitchError(f"no program {target[:80]!r} runs on this host: {hint}")
-        keys = [word.partition("=")[0] if "=" in word else word.removesuffix("-") for word in changes]
+        keys = [change.partition("=")[0] if "=" in change else change.removesuffix("-") for change in changes]
         for key in keys:
             if is_reserved(key) and any(entry.container for entry in entries):
                 raise SwitchError(f"the tag {key[:80]} of a container says what its engine knows: choose another key")
         try:
-            new = [replace(entry.identity, tags=changed_tags(entry.identity.tags, changes)) for entry in entries]
-            _check_application_keys(keys, [*(entry.identity for entry in entries), *new])
+            new_identities = [
+                replace(entry.identity, tags=changed_tags(entry.identity.tags, changes)) for entry in entries
+            ]
+            _check_application_keys(keys, [*(entry.identity for entry in entries), *new_identities])
             with closing(Table(self._context.run_dir.table)) as table:
-                for entry, identity in zip(entries, new, strict=True):
+                for entry, identity in zip(entries, new_identities, strict=True):
                     owners.check_tags(table, entry.identity, identity)
-                for entry, identity in zip(entries, new, strict=True):
+                for entry, identity in zip(entries, new_identities, strict=True):
                     table.put_program(entry.number, replace(entry, identity=identity).record())
         except Refusal as refusal:
             raise SwitchError(str(refusal)) from None
@@ -77,12 +86,12 @@ class Tagging:
             raise SwitchError(f"cannot write the tags ({error.strerror}): free space in the run directory") from None
         client.busy = True
         awaited, rows = self._waiting[client] = set(), []
-        for entry, identity in zip(entries, new, strict=True):
+        for entry, identity in zip(entries, new_identities, strict=True):
             awaited.update(self.apply(entry, identity.tags))
             names = {"name": identity.name, "part": identity.part}
             rows.append({"id": entry.number, **names, "tags": entry.record()["tags"]})
         self._retagged(entries)
-        self.confirmed(-1)
+        self.confirmed(-1)  # no message has this number: it only answers a client that awaits none
 
     def apply(self, entry: ProgramEntry, tags: Tags) -> list[int]:
         """Send the children tags that are already in the table. Return the message numbers that they will confirm."""
@@ -96,6 +105,7 @@ class Tagging:
         return numbers
 
     def confirmed(self, number: int) -> None:
+        """Record that a child has applied message `number`, and answer the clients that await no other."""
         for client, (awaited, rows) in list(self._waiting.items()):
             awaited.discard(number)
             if not awaited:

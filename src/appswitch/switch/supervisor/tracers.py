@@ -1,7 +1,7 @@
-"""Starts the tracer of each program that uses the ptrace generator.
+"""Starts the *tracer* of each program of `--generator ptrace`: a process that passes its system calls to a worker.
 
-A tracer names the threads whose memory and descriptors a worker touches. So no client may supply one, or its link.
-Tracers are not restarted, and do not end with the supervisor: the keeper holds the other end of each link.
+A tracer names the threads whose memory and descriptors a worker touches, so no client may supply one, or its socket.
+Tracers are not restarted, and outlive the supervisor, because the keeper process holds their sockets' other ends.
 """
 
 from __future__ import annotations
@@ -39,9 +39,7 @@ class Tracers:
         self.killed: deque[str] = deque(maxlen=_MAX_REMEMBERED)
 
     def start(self, entry: ProgramEntry) -> dict[str, list[int]]:
-        """Start a tracer. Return its link, and an eventfd that it sets on a clean exit. Raises SwitchError on
-        failure.
-        """
+        """Start a tracer. Return its socket, and an eventfd that it sets on a clean exit. Raises SwitchError."""
         self._check_not_nested(entry)
         try:
             with ExitStack() as on_failure, ExitStack() as always:
@@ -66,8 +64,7 @@ class Tracers:
     def _check_not_nested(self, entry: ProgramEntry) -> None:
         """Refuse a program that is already under AppSwitch, because a tracer could give it another identity.
 
-        A user's program cannot leave its user namespace, or its cgroup under the kernel generator. Root's programs are
-        not confined against their will.
+        A user's program cannot leave its user namespace or cgroup. Root's are not confined against their will.
         """
         uid = entry.identity.uid
         others = [

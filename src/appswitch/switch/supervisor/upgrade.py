@@ -1,8 +1,7 @@
 """`appswitch up --upgrade`: another version replaces the running switch without interrupting programs.
 
-1. The keeper executes the new version's keeper, which inherits the stored state. If that fails, nothing else changes.
-2. This supervisor stops its children and exits (`Shutdown.hand_over`).
-3. The new keeper starts a supervisor, which resumes from the stored state as it would after a crash.
+First the keeper, the process that holds a copy of all state, execs the new version. If that fails, nothing else
+changes. Then this supervisor stops its children and exits, and the keeper starts a new one, as it would after a crash.
 """
 
 from __future__ import annotations
@@ -22,8 +21,6 @@ log = logging.getLogger("appswitch.supervisor")
 
 
 class Upgrader:
-    """Handles `upgrade` requests, one at a time."""
-
     def __init__(self, context: SupervisorContext, shutdown: Shutdown) -> None:
         self._control, self._keeper, self._shutdown = context.control, context.keeper, shutdown
         self._in_progress = False

@@ -33,7 +33,7 @@ OnStall = Callable[[Child, int, str], None]
 
 
 class Watchdog:
-    """Watches the workers' timers. `pending` returns the path of a worker's unanswered calls (trap/waiting_calls.py).
+    """`pending` returns the path of the file that lists a worker's unanswered calls (trap/waiting_calls.py).
 
     `on_stall` receives the worker that was killed, the program that stalled it (0 if unknown), and the cause.
     """
@@ -52,7 +52,6 @@ class Watchdog:
         self._loop.watch(alarm, select.EPOLLIN, partial(self._on_expiry, child, alarm))
 
     def forget(self, child: Child) -> None:
-        """Stop watching a worker that has exited or was replaced."""
         self._blocked.pop(child, None)
         alarm = self._alarms.pop(child, None)
         if alarm is not None:

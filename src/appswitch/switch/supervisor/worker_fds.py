@@ -16,7 +16,7 @@ from appswitch.switch.supervisor.keeper_link import KeeperLink
 
 
 class WorkerFds:
-    """Stores descriptors by worker index and key. The keeper has a copy of each, under `worker/INDEX/KEY`."""
+    """Stores descriptors by worker index and key. The keeper process has copies, for the next supervisor."""
 
     def __init__(self, loop: SupervisorLoop, forks: Forks, keeper: KeeperLink, children: Children) -> None:
         self._loop, self._forks, self._keeper, self._children = loop, forks, keeper, children
@@ -24,7 +24,6 @@ class WorkerFds:
         self._items: defaultdict[int, dict[str, tuple[int, list[int]]]] = defaultdict(dict)
 
     def resume(self) -> None:
-        """Restore the previous supervisor's items."""
         for key, item in with_prefix(self._keeper.stored, "worker/").items():
             worker, _, name = key.partition("/")
             self._items[int(worker)][name] = (item.document["number"], item.fds)
@@ -47,7 +46,6 @@ class WorkerFds:
         self._forks.after_children_closed(lambda: self._children.send(child, 0, messages.Forgotten(key)))
 
     def forget_program(self, worker: int, number: int) -> None:
-        """Close the descriptors of an exited program."""
         for _, fds in self._take(worker, number).values():
             self._loop.close_later(fds)
 

@@ -1,7 +1,4 @@
-"""A worker's recent load, from its counter of trapped calls.
-
-It is sampled only when programs start, so that an idle supervisor needs no timer.
-"""
+"""Measures a worker's recent trapped calls per second. It is sampled only when programs start, so it needs no timer."""
 
 from __future__ import annotations
 
@@ -17,7 +14,7 @@ _MIN_INTERVAL = 0.02
 
 
 class WorkerLoad:
-    """Measures the load of the worker whose counters are at `path`."""
+    """`path` is the worker's file of counters."""
 
     def __init__(self, path: str) -> None:
         self._path = path

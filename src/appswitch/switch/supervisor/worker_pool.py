@@ -1,4 +1,4 @@
-"""The pool of shared workers: decides which of them run, and which one serves a new program."""
+"""Decides which workers (processes that answer trapped calls) run, and which one serves a new program."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ class WorkerPool:
         self._loads = [WorkerLoad(context.roles.worker_settings(index).counters) for index in range(settings.workers)]
 
     def is_needed(self, child: Child) -> bool:
-        """Return whether this worker, shared or fenced, must be running."""
+        """Return whether this worker, shared or dedicated, must be running."""
         index = self._workers.index(child)
         return index < self._permanent or bool(self._registry.programs_of(index))
 
@@ -56,20 +56,19 @@ class WorkerPool:
                 load.sample()
 
     def on_program_exit(self, entry: ProgramEntry) -> None:
-        """Reset the load of an exited program's worker."""
         if entry.worker < len(self._loads):
             self._loads[entry.worker].reset()
 
     def assign(self, entry: ProgramEntry) -> int:
         """Choose the worker for a new program, and start it if necessary."""
         candidates = self._candidates(entry, self._registry.attached())
-        running = {index: each for index, each in candidates.items() if self._workers[index].serving}
+        running = {index: candidate for index, candidate in candidates.items() if self._workers[index].serving}
         startable = {
-            index: each
-            for index, each in candidates.items()
-            if index >= self._permanent and not each.residents and not self._workers[index].alive
+            index: candidate
+            for index, candidate in candidates.items()
+            if index >= self._permanent and not candidate.residents and not self._workers[index].alive
         }
-        if running and not all(each.residents for each in running.values()):
+        if running and not all(candidate.residents for candidate in running.values()):
             startable = {}
         index = placement.choose(running | startable or candidates)
         if index in startable:
@@ -88,6 +87,7 @@ class WorkerPool:
             residents[entry.worker].append(Resident(ordered[-1].since - entry.since, entry.number in listening))
 
     def _candidates(self, new: ProgramEntry, entries: Iterable[ProgramEntry]) -> dict[int, Candidate]:
+        """Describe each shared worker by its load and its programs (`residents`), and whether they talk to `new`."""
         if len(self._loads) == 1:
             return {0: Candidate()}
         now, listening, called = (
@@ -115,4 +115,4 @@ class WorkerPool:
 def _names_called(entry: ProgramEntry) -> set[str]:
     """Return the services that a program will call, according to its options."""
     options = entry.options
-    return {*options.link.values(), *(options.linked(is_needed.name) for is_needed in options.wait_for)}
+    return {*options.link.values(), *(options.linked(awaited.name) for awaited in options.wait_for)}
