@@ -46,7 +46,7 @@ class Draining:
         self.stopped: list[int] = []
 
     def handle(self, client: ControlClient, drain: Drain) -> None:
-        """Apply it, and reply with the new states. `list_skipped` adds other users' programs. Raises SwitchError."""
+        """Apply the request, and reply with the state of each selected program. Raises SwitchError on failure."""
         context = self._context
         request = DrainRequest(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
         if request.is_for_host and request.action not in (draining.DRAIN, draining.UNDRAIN):
@@ -69,7 +69,7 @@ class Draining:
             self._save_host()
         if any(row["waiting"] and row["program"] not in self._stopping for row in result):
             self.start_stopping()
-        if drain.list_skipped:
+        if drain.list_skipped:  # the selected programs of other users
             result += [{"skipped": why} for why in skipped]
         context.control.reply(client, {"ok": True, "result": result})
         context.control.drop(client)
@@ -100,11 +100,7 @@ class Draining:
         """Start a `stopping` process for the programs that are being stopped and do not have one."""
         context, view = self._context, self._view()
         with closing(Table(context.run_dir.table, readonly=True)) as table:
-            entries = [
-                program
-                for program in view.entries
-                if program.number not in self._stopping and stopping.pending(table, program)
-            ]
+            entries = [one for one in view.entries if one.number not in self._stopping and stopping.pending(table, one)]
         if not entries:
             return
         keep = [fd for entry in view.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]

@@ -27,7 +27,7 @@ class GatewayLink:
         self._child = context.roles.gateway
 
     def start(self, *, has_roles: bool) -> None:
-        """Start it now if this host is an ingress or egress gateway (`has_roles`), or else at the first splice."""
+        """Start the process now if this host is an ingress or egress gateway, or else at the first splice."""
         if has_roles:
             self._children.start(self._child)
         else:
