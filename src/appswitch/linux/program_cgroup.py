@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import re
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 
@@ -17,7 +18,7 @@ from appswitch.linux import control_groups, procfs
 
 _PREFIX = "appswitch-net-"
 _MEMBERSHIP_LINE = re.compile(rf"^0::(.*?/{_PREFIX}(\d+)-([^/\n]*))(/|$)".encode(), re.MULTILINE)
-_RETRIES = 5
+_RETRIES, _RETRY_DELAY = 5, 0.05
 
 
 def namespace_of(pid: int, host: int | None = None) -> int:
@@ -74,14 +75,21 @@ def entered(namespace: int, address: str = "") -> Iterator[int]:
 def _enter(parent: str, name: str) -> int:
     """Create a group and enter it, after removing the empty groups that crashes have left.
 
-    Another starting program does the same and may remove ours while it is still empty, hence the retries.
+    Another starting program does the same and may remove ours while it is still empty, hence the retries. The name
+    may also be taken for a moment: an exiting process releases its namespace, and so the inode, before its group.
     """
-    for other in os.listdir(parent):
-        if other.startswith(_PREFIX):
-            with suppress(OSError):
-                os.rmdir(f"{parent}/{other}")
     for retry in range(_RETRIES + 1):
-        os.mkdir(f"{parent}/{name}")
+        for other in os.listdir(parent):
+            if other.startswith(_PREFIX) and (retry == 0 or other == name):
+                with suppress(OSError):
+                    os.rmdir(f"{parent}/{other}")
+        try:
+            os.mkdir(f"{parent}/{name}")
+        except FileExistsError:
+            if retry == _RETRIES:
+                raise
+            time.sleep(_RETRY_DELAY * 2**retry)
+            continue
         try:
             control_groups.move_into(f"{parent}/{name}")
         except OSError as error:
