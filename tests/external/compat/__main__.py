@@ -1,4 +1,4 @@
-"""`python -m compat [WORD…]`: cases whose program or name has one of the words, or all; then writes the report."""
+"""`python -m external.compat [WORD…]`: runs the cases that match a word, or all, and writes the report."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ BUILD = ROOT / "build" / "compat"
 
 def main() -> int:
     """Exit status: 1 when a case that passes natively failed under AppSwitch, and nothing is known of why."""
-    parser = argparse.ArgumentParser(prog="python -m compat", description=__doc__)
+    parser = argparse.ArgumentParser(prog="python -m external.compat", description=__doc__)
     parser.add_argument("words", nargs="*", help="only cases whose program or name contains one of these")
     parser.add_argument("--lane", action="append", choices=list(LANES), help="only this lane (repeatable)")
     parser.add_argument("--jobs", type=int, default=2, help="how many cases at the same time (2)")

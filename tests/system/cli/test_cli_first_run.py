@@ -14,9 +14,10 @@ pytestmark = pytest.mark.slow
 
 LISTENER = """
 import subprocess, sys
-from appswitch.linux import bpf, seccomp
-program = bpf.Assembler()
-program.ret(bpf.ALLOW)
+from appswitch.linux import seccomp
+from appswitch.linux.bpf import classic
+program = classic.FilterAssembler()
+program.ret(classic.ALLOW)
 seccomp.install(program.assemble())
 sys.exit(subprocess.call(sys.argv[1:]))
 """

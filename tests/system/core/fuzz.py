@@ -1,6 +1,6 @@
 """The compiled core under sanitizers, fed with made-up calls (hostile/fuzz.py) and with damaged headers.
 
-python -m core.fuzz [SECONDS [SEED]]
+python -m system.core.fuzz [SECONDS [SEED]]
 """
 
 import gc
@@ -160,7 +160,8 @@ def under_sanitizers(seconds, seed):
     with tempfile.TemporaryDirectory(prefix="as-core-") as place:
         env = os.environ | sanitizers.install(Path(place), [*sources, Path(__file__).parent / "src/made_up_notify.c"])
         env["PYTHONPATH"] = os.pathsep.join([place, *map(os.path.abspath, sys.path)])
-        return subprocess.call([sys.executable, "-c", f"from core.fuzz import fuzz; fuzz({seconds}, {seed})"], env=env)
+        script = f"from system.core.fuzz import fuzz; fuzz({seconds}, {seed})"
+        return subprocess.call([sys.executable, "-c", script], env=env)
 
 
 if __name__ == "__main__":

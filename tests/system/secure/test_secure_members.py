@@ -173,7 +173,8 @@ def test_a_removed_host_is_out_and_cannot_return(hosts, udp_on):
     assert "h4 has not confirmed" in refusal(admin, "members", "remove", "h3", status=3)
     assert inner.end(0) == "ECONNRESET"
     assert not two.services("outer")
-    with pytest.raises(TimeoutError):  # through a tunnel, it would be refused
+    # It times out, or fails sooner once the host has learned of its removal. Through a tunnel, it would be refused.
+    with pytest.raises(OSError, match=r"timed out|reset|unreachable|No route"):
         gone.namespace.call(lambda: socket.create_connection((using.identity(two).host.address, 9), 1))
     assert old_key not in using.ring(two).secrets
 

@@ -124,7 +124,7 @@ def digest(seed: int) -> str:
 def test_a_run_is_reproducible_for_any_hash_seed() -> None:
     found = set()
     for hashes in ("1", "2"):
-        script = "from gossip.test_gossip_properties import digest; print(digest(3))"
+        script = "from unit.gossip.test_gossip_properties import digest; print(digest(3))"
         ran = subprocess.run(
             [sys.executable, "-c", script],
             env=os.environ | {"PYTHONHASHSEED": hashes, "PYTHONPATH": os.pathsep.join(sys.path)},
