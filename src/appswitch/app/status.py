@@ -20,7 +20,7 @@ MAX_FAILED_STARTS = 3
 class InstanceStatus(NamedTuple):
     """The status of one instance of a part. The field names are JSON keys.
 
-    `name` is the part's key, plus a number if it has several instances. `process` is the `Process.key` of `pid`.
+    `name` is the part's key, plus a number if it has several instances. `process` is the `ProcessInfo.key` of `pid`.
     `failures` counts consecutive failures, and `last_lines` is the end of the output before the last one.
     """
 

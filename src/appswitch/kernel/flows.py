@@ -1,4 +1,8 @@
-"""Reads the connects that the BPF hooks have counted, and records them for `appswitch flows` and `denials`."""
+"""Reads the connects that the BPF hooks have counted, and records them for `appswitch flows` and `denials`.
+
+A `gate_id` is the `Backend.id` of the service instance that the hook chose, or 0 if it chose none. A `Leave` is the
+decision to connect outside the virtual network.
+"""
 
 from __future__ import annotations
 
@@ -24,7 +28,7 @@ _NO_ROUTES = "the program's routes do not fit into the kernel's map"
 
 
 class FlowReader:
-    """The hooks report only an errno, so routing is repeated here to find the rule. `count` adds to a counter."""
+    """Turns the hooks' counts into flows. They report only an errno, so routing is repeated here to find the rule."""
 
     def __init__(self, table: Table, hooks: Hooks, route_maps: RouteMaps, count: Callable[..., object]) -> None:
         self._table, self._hooks, self._route_maps, self._count = table, hooks, route_maps, count
@@ -56,7 +60,7 @@ class FlowReader:
         gate_id: int,
         instance: Instance | None,
     ) -> Flow:
-        """Return one map entry's flow, and record any denial or audit. `gate_id` is the chosen listener's, or 0."""
+        """Return one map entry's flow, and record any denial or audit."""
         identity, (destination, port), table = client.identity, target, self._table
         vip = where(identity, destination)[0]
         flow = Flow(identity.label, number, next(iter(table.names_of(vip) or ()), None), unpack(destination), port, TCP)

@@ -19,7 +19,7 @@ from kubernetes import client, config
 from appswitch.control.errors import SwitchError
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, Update
 
-#: The duration of one watch. A silent watch may be dead, whereas its regular end proves that nothing was missed.
+#: Watches are short, because only their normal end proves that the connection is alive and no event was missed.
 WATCH_SECONDS = 4
 #: Seconds between two polls of the API groups.
 DISCOVERY_INTERVAL = 30.0
@@ -60,7 +60,7 @@ class Api:
         }
 
     def follow(self, kind: str) -> Iterator[Update]:
-        """Yield all objects of this kind, then their changes. The iteration ends only by raising ApiError."""
+        """Yield all objects of this kind, then their changes. The iteration ends only by raising ApiServerError."""
         while kind == GROUPS:
             groups = _call(self._apis.get_api_versions)["groups"]
             yield Update(kind, {group["name"]: True for group in groups}, True, time.monotonic())
@@ -73,7 +73,7 @@ class Api:
                 version = item["metadata"]["resourceVersion"]
                 if action != "BOOKMARK":
                     yield Update(kind, {_key(item): None if action == "DELETED" else READERS[kind](item)})
-            # If we read the events slowly, they are only confirmed up to the time at which the server ended the watch.
+            # Report until when the objects are known to be current: when the server ended the watch, at the latest.
             ended_at = min(time.monotonic(), started_at + WATCH_SECONDS)
             if ended_at < started_at + 1:
                 time.sleep(1)
@@ -99,14 +99,14 @@ class Api:
                 yield event["type"], event["object"]
 
     def read_token(self, secret: str) -> tuple[str, str]:
-        """Return the key `token` of the Secret NAMESPACE/NAME (or ""), and the Secret's version. Raises ApiError."""
+        """Return the `token` of the Secret NAMESPACE/NAME (or ""), and its version. Raises ApiServerError."""
         namespace, _, name = secret.partition("/")
         document = _call(self._core.read_namespaced_secret, name=name, namespace=namespace)
         text = base64.b64decode((document.get("data") or {}).get("token") or "").decode(errors="replace")
         return text.strip(), document["metadata"]["resourceVersion"]
 
     def write_token(self, secret: str, token: str, version: str) -> None:
-        """Store the token in the Secret. Raises ApiError, with status 409 if the Secret has changed since `version`."""
+        """Store the token in the Secret. Raises ApiServerError, with status 409 if it has changed since `version`."""
         namespace, _, name = secret.partition("/")
         body = {"metadata": {"resourceVersion": version}, "stringData": {"token": token}}
         _call(self._core.patch_namespaced_secret, name=name, namespace=namespace, body=body)
@@ -117,14 +117,14 @@ def _key(item: Any) -> str:
 
 
 def _call(method: Callable[..., Any], **arguments: Any) -> Any:
-    """Call a method of the client library and return the decoded JSON. Raises ApiError."""
+    """Call a method of the client library and return the decoded JSON. Raises ApiServerError."""
     with _response(method, _READ_TIMEOUT, **arguments) as response:
         return json.loads(response.read())
 
 
 @contextmanager
 def _response(method: Callable[..., Any], timeout: float, **arguments: Any) -> Iterator[Any]:
-    """Call a method of the client library and yield the raw response. Every failure becomes an ApiError."""
+    """Call a method of the client library and yield the raw response. Every failure becomes an ApiServerError."""
     try:
         response = method(_preload_content=False, _request_timeout=(_CONNECT_TIMEOUT, timeout), **arguments)
         with response:

@@ -4,7 +4,8 @@ The device is TUN (Documentation/networking/tuntap.rst) if /dev/net/tun can be o
 a packet socket (packet(7)) on the other end, in a hidden network namespace that lives as long as that socket.
 
 A frame is a packet with its prefix: a virtio-net header (`vnet`) if the kernel supports it for UDP, and an Ethernet
-header on a packet socket. A frame can be written unchanged to another device of the same kind.
+header on a packet socket. A frame can be written unchanged to another device of the same kind. A *batch* is one
+frame with several UDP datagrams (GSO).
 """
 
 import ctypes
@@ -96,7 +97,7 @@ def read_frame(fd: int) -> bytes:
 
 
 def write_packet(fd: int, kind: str, packet: bytes, offload: vnet.Unfinished = vnet.FINISHED) -> None:
-    """Deliver one IP packet to the program's namespace. `offload` must be empty unless the device has a vnet header.
+    """Deliver one IP packet to the program's namespace. Without a vnet header, `offload` must be `vnet.FINISHED`.
 
     Raises OSError, and drops the packet, if the device is full (EAGAIN, ENOBUFS) or down (EIO, ENETDOWN).
     """
@@ -163,9 +164,7 @@ def _open_veth(name: str) -> tuple[str, int]:
 
 
 def _create_hidden_end(name: str, program_namespace: int) -> tuple[netlink.RouteSocket, socket.socket, int]:
-    """Create the pair and bring up its end in this namespace. Return a netlink socket, a packet socket and its
-    index.
-    """
+    """Create the veth pair, and bring up our end. Return a netlink socket, a packet socket and the end's ifindex."""
     pair = netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)
     route = netlink.RouteSocket(watch=True)
     route.ask(pair)
@@ -200,9 +199,7 @@ def _batch_probe() -> bytes:
 
 
 def veth_recipe(name: str, program_namespace: int) -> tuple[bytes, bytes, bytes]:
-    """Return data for native/launcher/device.c: the hidden namespace's requests, the probe, and the program's
-    requests.
-    """
+    """Return what native/launcher/device.c sends: netlink requests for each end, and between them `_batch_probe`."""
     up = netlink.Batch()
     bring_up(up, 0)
     pair = netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)

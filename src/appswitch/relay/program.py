@@ -156,7 +156,7 @@ class RelayProgram:
     def shares(self, other: RelayProgram, destination: bytes) -> bool:
         """Return whether what it sends to `destination` may reach `other`, a program with the same virtual IP.
 
-        `destination` is one of its own addresses, in the table's form. `Sandboxes.visible` decides the same for TCP.
+        `destination` is one of its own addresses, in the table's form. `SandboxTable.visible` decides the same for TCP.
         """
         assert self.identity is not None
         assert other.identity is not None

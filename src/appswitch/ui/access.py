@@ -17,7 +17,7 @@ _LOOPBACK_HOST = re.compile(r"(127\.0\.0\.1|localhost|\[::1\])(:[0-9]{1,5})?", r
 
 
 def check_origin(request: HttpRequest) -> None:
-    """Raise Refused if the request names another host (DNS rebinding) or comes from another site."""
+    """Raise HttpRefusal if the request names another host (DNS rebinding) or comes from another site."""
     host = request.headers.get("host", "")
     if not _LOOPBACK_HOST.fullmatch(host):
         raise HttpRefusal(HTTPStatus.FORBIDDEN, "this page answers only at 127.0.0.1 and localhost")
@@ -39,7 +39,7 @@ class PageAccess:
         self._lock = threading.Lock()
 
     def exchange(self, secret: str) -> str:
-        """Use up the secret, generate a new one, and return the value of Set-Cookie. Raises Refused if it is wrong."""
+        """Replace the one-time secret, and return the value of Set-Cookie. Raises HttpRefusal if it is wrong."""
         with self._lock:
             if not _constant_time_equal(secret, self.secret):
                 raise HttpRefusal(
@@ -49,7 +49,7 @@ class PageAccess:
         return f"{self._cookie}; Path={self.path}; HttpOnly; SameSite=Strict"
 
     def check(self, request: HttpRequest) -> str:
-        """Return the request's path relative to the page. Raises Refused if the cookie or the path is wrong."""
+        """Return the request's path relative to the page. Raises HttpRefusal if the cookie or the path is wrong."""
         cookies = request.headers.get("cookie", "").split(";")
         if not any(
             _constant_time_equal(cookie.strip(), self._cookie) for cookie in cookies

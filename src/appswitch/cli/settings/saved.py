@@ -57,8 +57,12 @@ def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[st
 
 
 def _still_applies(key: str, option: SavedOption, config: Config) -> bool:
+    """Return whether to keep a saved setting: it is lost to any new value, or when its line has left the file.
+
+    `layers` has digests of the values given now, strongest first. One that the saved setting overrode is not new.
+    """
     if layers := config.sources[SETTINGS[key]].layers:
-        return layers[0] in option.overrides  # a flag keeps overriding a line that has not changed since
+        return layers[0] in option.overrides
     return option.origin != config.file
 
 

@@ -1,9 +1,10 @@
-"""Identifies the program at the other end of an open connection, with its current tags, for `policy apply --cut`.
+"""Identifies the program at the other end of an open connection, with its current tags.
 
+`policy apply --cut` uses this to find the open connections that a new policy denies, and closes ("cuts") them.
 The service table has no row for a client, or for a server that has closed its listener. So the peer's host is asked for
 its programs and, if several match, for their connections. An `End` is one side of a connection as its program sees it,
 with virtual addresses; `real_peer` is its socket's actual peer. A `Party` has the attributes that policy rules match. A
-*sandbox* is a container's network namespace, and `routed` means that its engine's address is used.
+*sandbox* is a container's network namespace, and `routed` marks a connection to the address that its engine assigned.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: The minimum number of seconds between two restarts that a child requests.
 _MIN_RENEW_INTERVAL = 600.0
-#: Half of `PidRing`, so that the running workers' IDs stay in it.
+#: The limit on a previous switch's worker IDs. It is half of the `PidRing`, so that they cannot evict current ones.
 _MAX_INHERITED_PIDS = 2048
 
 
@@ -43,7 +43,7 @@ class Children:
         self._loop, self._on_start, self._on_message, self._should_restart = loop, on_start, on_message, should_restart
         self._forks, self._keeper = forks, keeper
         stored = keeper.stored["staff"].document if "staff" in keeper.stored else {}
-        #: The monotonic time at which the switch started. It is stored under the key "staff".
+        #: The monotonic time at which the switch started. The item "staff" stores it, and the ring's position.
         self.started_at: float = stored.get("started", time.monotonic())
         self._pids = PidRing(stored.get("pids", 0))
         self._children: list[Child] = []
@@ -54,7 +54,7 @@ class Children:
         self._pids.open(pids)
 
     def trust(self, pids: list[int]) -> None:
-        """Make workers accept the connections that these workers of a previous switch left in listeners' queues."""
+        """Add a previous switch's workers to the allow-list (`PidRing`), so that their queued connections are valid."""
         for pid in pids[-_MAX_INHERITED_PIDS:]:
             self._pids.add(pid)
         self._keeper.put("staff", {"started": self.started_at, "pids": self._pids.count})
@@ -138,7 +138,7 @@ class Children:
         """Stop an idle worker between two calls."""
         if child.serving:
             self._pids.retire(child.pid)
-            child.renewed = True
+            child.renewed = True  # a planned exit, not a crash
             child.signal_exit()
 
     def replace(self, child: Child) -> None:

@@ -33,7 +33,7 @@ class MembershipFile:
         return self._saved is not None and self._saved.ring == member.ring
 
     def restores(self, member: Membership) -> bool:
-        """Return whether the next start would restore this membership, even if nothing more can be saved."""
+        """Return whether the file already has all that a restart needs to restore this membership."""
         return self._saved is not None and _essentials(self._saved) == _essentials(member)
 
     def save(self, member: Membership) -> None:
@@ -56,6 +56,6 @@ class MembershipFile:
 
 
 def _essentials(member: Membership) -> Membership:
-    """Return the membership without what gossip (seeds, key usage) and the settings file (an absolute path) restore."""
+    """Strip what a restart gets elsewhere: seeds and key usage (`wear`) by gossip, options from the settings file."""
     options = {name: option for name, option in member.options.items() if not os.path.isabs(option.origin)}
     return replace(member, seeds=(), wear={}, options=options)
