@@ -77,7 +77,8 @@ bool handshake_begin(const struct attempt *attempt, Object end, int ours)
         return false;
     if (attempt->nonblocking) {
         /* With one instance there is no failover, so Python only samples a connect from time to time. */
-        if (length(attempt->rows) > 1 ? !watch_handshake(attempt, end, ours) : now() >= as_float(GET(peer, _next_check_at)))
+        if (length(attempt->rows) > 1 ? !watch_handshake(attempt, end, ours)
+                                      : now() >= as_float(GET(peer, _next_check_at)))
             return false;
         answer_connected(attempt, end, ours);
         return true;
