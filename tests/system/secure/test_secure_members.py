@@ -164,6 +164,8 @@ def test_a_removed_host_is_out_and_cannot_return(hosts, udp_on):
     using.power_off(away)
     assert "only an admin host" in refusal(two, "members", "remove", "h3")
     assert "did you mean" in refusal(admin, "members", "remove", "h33")
+    key = using.identity(two).host.key
+    wait_until(lambda: using.identity(gone).ledger.endpoint(key), lambda: "h3 to save the address of h2")
     known, old_key = (
         shutil.copytree(gone.base, admin.base / "known", ignore=lambda *_: ["run"]),
         using.ring(gone).secret,
