@@ -109,6 +109,7 @@ def test_veth_pair_across_two_namespaces(user: bool) -> None:
     def work() -> tuple[list[str], list[str], int, int]:
         here = os.open("/proc/self/ns/net", os.O_RDONLY)
         libc.call("unshare", CLONE_NEWNET)
+        os.open("/proc/self/ns/net", os.O_RDONLY)  # an unreferenced namespace is destroyed, and the pair with it
         with netlink.RouteSocket() as route:
             make_pair(route, "one", "two", here)
         there_names = sorted(name for _, name in socket.if_nameindex())
