@@ -205,13 +205,14 @@ def test_one_question_of_two_programs_is_answered_to_each_as_it_asked(bench: Ben
 
 
 def test_a_program_cannot_forge_answers_by_guessing_ids(bench: Bench) -> None:
-    """It knows all that a client can know, and sends answers under every id to every place where one is waited for."""
+    """It knows all that a client can know, and sends answers, also under the right id, wherever one is awaited."""
     victim, guesser = bench.attach(1), bench.attach(2)
     victim.send(asking("bank.test", 7))
     bench.turn()
     message, client = bench.upstream.recvfrom(65535)
     forged = answered(message, "192.0.2.66")
-    for ident in range(0, 65536, 13):
+    # Only a few ids, because the query times out by the real clock.
+    for ident in (int.from_bytes(message[:2], "big"), 7, *range(0, 65536, 4099)):
         reply = ident.to_bytes(2, "big") + forged[2:]
         # To the relay as its upstream, from it to the victim, and to the victim's own address.
         for body, source, target in (
