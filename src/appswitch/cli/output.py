@@ -148,7 +148,7 @@ def _wrap_row(row: Sequence[str], widths: Sequence[int], width: int) -> str:
 
 
 def printable(value: object) -> str:
-    """Format one cell. An empty value becomes `-`. Control characters are escaped, so the terminal cannot obey them."""
+    """Format one cell. An empty value becomes `-`. Control characters are escaped, so a terminal cannot act on them."""
     if value is None or value == "" or value == []:
         return "-"
     text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
