@@ -1,6 +1,7 @@
 """The released version of AppSwitch beside today's: the commands of both."""
 
 import json
+import shutil
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
@@ -13,6 +14,7 @@ from . import needs
 from .modes import MYSELF, Person
 from .program import DEADLINE
 from .switch import PATH, Switch
+from .upgrading import install
 
 Command = Callable[[Person], Path]
 
@@ -45,6 +47,11 @@ class Versions:
             command.write_text(_LAUNCHER.format(python=python, source=str(self._place / "src")))
             command.chmod(0o755)
         return command
+
+    def replace_files(self, version: str) -> None:
+        """Install today's files over the released ones, as pip does, and call them `version`."""
+        shutil.rmtree(self._place / "src" / "appswitch")
+        install(self._place / "src", version)
 
     def play(self, steps: Sequence[dict[str, Any]], *, released: bool) -> dict[str, Any]:
         """What a version offers, and how it answers command lines (src/play.py)."""

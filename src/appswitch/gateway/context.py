@@ -9,6 +9,7 @@ import socket
 from contextlib import suppress
 from glob import glob
 
+import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.gateway import limits
 from appswitch.gateway.direction import Direction
 from appswitch.gateway.loop import GatewayLoop

@@ -17,6 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import NoReturn
 
+import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.channel import codec, messages
 from appswitch.kernel import layout
 from appswitch.kernel.clients import RouteMaps

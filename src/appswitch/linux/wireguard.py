@@ -201,6 +201,10 @@ class WireGuardDevice:
             return all(kind != frames.ERROR for kind, _, _ in frames.messages(netlink.recv(1 << 16)))
 
 
+#: A running switch of 0.3.0 imports this name when it stops, possibly after this version was installed.
+Device = WireGuardDevice
+
+
 def _interface_ioctl(interface: str, request: int, result_format: str) -> int:
     """Make an interface ioctl, and unpack its result with the struct format `result_format`."""
     with socket.socket() as sock:

@@ -18,6 +18,7 @@ from collections.abc import Coroutine
 from functools import partial
 from typing import Any, NoReturn
 
+import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch import __version__
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message

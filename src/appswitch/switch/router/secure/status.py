@@ -5,6 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
+import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.control.paths import RunDir
 from appswitch.switch import member_list, trust_file
 from appswitch.switch.router.secure import connections
