@@ -22,7 +22,7 @@ from appswitch.model.address import is_loopback
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import MAX_TAGS_SIZE, Tags
 from appswitch.model.policy.party import Party
-from appswitch.model.routing.resolve import arrives
+from appswitch.model.routing.resolve import may_deliver
 from appswitch.model.service import Service
 
 EPOCH_SIZE = SENDER_SIZE = 8
@@ -150,7 +150,7 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: 
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
     is_engine_address = sandbox is not None and sandbox.attachment(server) is not None
     private = sandbox is not None and sandbox.private and is_loopback(server)
-    if instance != row.instance or private or not arrives(row, client, server, server_port, party, is_engine_address):
+    if instance != row.instance or private or not may_deliver(row, client, server, server_port, party, is_engine_address):
         raise Misdirected("a header for another service or instance")
     if epoch != row.epoch:
         raise Stale("a stale header for an earlier listener")

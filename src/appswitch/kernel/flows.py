@@ -17,7 +17,7 @@ from appswitch.model import flow as flows
 from appswitch.model.address import unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
 from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
@@ -62,7 +62,7 @@ class FlowReader:
     ) -> Flow:
         """Return one map entry's flow, and record any denial or audit."""
         identity, (destination, port), table = client.identity, target, self._table
-        vip = where(identity, destination)[0]
+        vip = vip_and_destination(identity, destination)[0]
         flow = Flow(identity.label, number, next(iter(table.names_of(vip) or ()), None), unpack(destination), port, TCP)
         decision = self._route_maps.decide(client, destination, port)
         if error == errno.ENOBUFS:

@@ -77,7 +77,7 @@ def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:
     if method == balance.HASH:
         rows = list(balance.order(rows, 0, Random(), client=client.vip) or rows)[:1]
     elif len(rows) > MAX_BACKENDS:
-        rows = balance.nearest(rows, client.vip)[:MAX_BACKENDS]
+        rows = balance.order_by_hash(rows, client.vip)[:MAX_BACKENDS]
     ids = [gate_id(row) or 0 for row in rows]
     if not all(ids) or (any(row.remote for row in rows) and not _fits_option(client, decision.destination)):
         return _WORKER

@@ -15,7 +15,7 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.launch import engine_addresses, host_files
-from appswitch.linux import device, device_settings, namespace, netlink, rules
+from appswitch.linux import device, namespace, netlink, rules
 
 DEVICE = "as0"
 """Name of the point-to-point device in the program's namespace."""
@@ -230,7 +230,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
     if not source:
         # Without another IPv4 address, use loopback's. route_localnet lets it cross the device.
         source = "127.0.0.1"
-        route.ask(device_settings.ipv4_message(index, route_localnet=1))
+        route.ask(netlink.ipv4_settings_message(index, route_localnet=1))
     if plan.as_engine:
         engine_addresses.update(route, index, (), engine)
         if plan.gateway:
@@ -272,7 +272,7 @@ def _add_hairpin_routes(route: netlink.RouteSocket, index: int, addresses: list[
 
 
 def _hairpin_messages(index: int, addresses: list[str]) -> list[netlink.Message]:
-    settings = device_settings.ipv4_message(index, route_localnet=1, accept_local=1, rp_filter=0)
+    settings = netlink.ipv4_settings_message(index, route_localnet=1, accept_local=1, rp_filter=0)
     return [settings, *rules.routes(index, ["127.0.0.1", *addresses])]
 
 

@@ -1,4 +1,4 @@
-"""The accept loop of every process that runs on `EventLoop` or on the worker's `Events`."""
+"""Accepts connections from a listener, inside any event loop that has the methods of `AcceptorLoop`."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ class Acceptor:
     spin. So the acceptor calls `on_exhausted` and pauses for `retry_delay`, while clients wait in the kernel's queue.
     When the listener has been shut down, it stops and calls `on_shutdown`.
 
-    `on_ready` replaces `accept_pending` as the handler of the listener's events, for the compiled core's fast path.
+    `on_ready` replaces `accept_pending` as the handler of the listener's events, so that C code can accept instead.
     """
 
     def __init__(

@@ -31,7 +31,7 @@ class InterfaceAddress(NamedTuple):
 def assigned(*, tentative: bool = False) -> list[InterfaceAddress]:
     """Return all usable addresses in the kernel's order, with `tentative` also those still in DAD. Raises OSError."""
     bodies = netlink.query(_RTM_GETADDR, frames.DUMP, _IFADDRMSG.pack(socket.AF_UNSPEC, 0, 0, 0, 0))
-    return [address for body in bodies for address in _parse(body, tentative)]
+    return [address for body in bodies if (address := _parse(body, tentative))]
 
 
 def watch(*, routes: bool = False) -> socket.socket:
@@ -45,21 +45,18 @@ def watch(*, routes: bool = False) -> socket.socket:
     return route
 
 
-def _parse(body: bytes, tentative: bool = False) -> list[InterfaceAddress]:
-    """Parse one address message. The result is empty if the address is not usable."""
+def _parse(body: bytes, tentative: bool) -> InterfaceAddress | None:
+    """Parse one address message. Return None if the address is not usable."""
     family, prefix, flags, scope, index = _IFADDRMSG.unpack_from(body)
-    if family not in (socket.AF_INET, socket.AF_INET6):
-        return []
     values = frames.attributes(body, _IFADDRMSG.size)
     raw = values.get(_IFA_LOCAL, values.get(_IFA_ADDRESS, b""))
     flags = int.from_bytes(values[_IFA_FLAGS], "little") if _IFA_FLAGS in values else flags
-    if flags & (_IFA_F_TENTATIVE * (not tentative) | _IFA_F_DADFAILED) or len(raw) != (
-        4 if family == socket.AF_INET else 16
-    ):
-        return []
+    is_unusable = flags & _IFA_F_DADFAILED or (flags & _IFA_F_TENTATIVE and not tentative)
+    if is_unusable or (family, len(raw)) not in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+        return None
     try:
         name = socket.if_indextoname(index)
     except OSError:
-        return []  # the interface has just been removed
+        return None  # the interface has just been removed
     preferred = not flags & (_IFA_F_TEMPORARY | _IFA_F_DEPRECATED)  # for IPv4, the first flag means secondary
-    return [InterfaceAddress(name, socket.inet_ntop(family, raw), preferred, scope == _SCOPE_LINK, prefix)]
+    return InterfaceAddress(name, socket.inet_ntop(family, raw), preferred, scope == _SCOPE_LINK, prefix)

@@ -35,11 +35,9 @@ def install_command() -> str:
 
 def profile_name(command: str) -> str:
     """Return the profile's name. It is unique to the installation, so that one does not replace another's profile."""
-    return (
-        "appswitch"
-        if command == _PACKAGED_PATH
-        else f"appswitch-{hashlib.sha256(os.fsencode(command)).hexdigest()[:12]}"
-    )
+    if command == _PACKAGED_PATH:
+        return "appswitch"
+    return f"appswitch-{hashlib.sha256(os.fsencode(command)).hexdigest()[:12]}"
 
 
 def profile(command: str) -> str:

@@ -1,6 +1,4 @@
-"""The boot-time clock. All processes share it, it cannot be set, and it keeps running while the machine is
-suspended.
-"""
+"""The boot-time clock. All processes share it, it cannot be set, and it keeps running during a suspend."""
 
 from __future__ import annotations
 

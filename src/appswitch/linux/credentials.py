@@ -41,10 +41,9 @@ def call_as(credentials: Credentials, function: Callable[[], object]) -> None:
 
     def run() -> None:
         try:
-            if sorted(credentials.groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
-                libc.syscall(
-                    setgroups, len(credentials.groups), struct.pack(f"{len(credentials.groups)}I", *credentials.groups)
-                )
+            groups = credentials.groups
+            if sorted(groups) != sorted(os.getgroups()):  # a user namespace may forbid even a no-op
+                libc.syscall(setgroups, len(groups), struct.pack(f"{len(groups)}I", *groups))
             libc.syscall(setresgid, _UNCHANGED, credentials.gid, _UNCHANGED)
             libc.syscall(setresuid, _UNCHANGED, credentials.uid, _UNCHANGED)
             function()

@@ -1,11 +1,13 @@
-"""Creates a program's point-to-point network device. The relay reads its IP packets from a descriptor, one per read.
+"""Creates the network device through which a program sends UDP, and reads and writes the packets at its far side.
 
-The device is TUN (Documentation/networking/tuntap.rst) if /dev/net/tun can be opened. Otherwise it is a veth pair with
-a packet socket (packet(7)) on the other end, in a hidden network namespace that lives as long as that socket.
+The relay, the process that forwards programs' datagrams, holds that far side as a descriptor. There are two kinds:
+- TUN (Documentation/networking/tuntap.rst), if /dev/net/tun can be opened.
+- Otherwise a veth pair. Its peer device is in a hidden network namespace, with a packet socket (packet(7)) bound to it.
+  That namespace lives as long as the socket.
 
-A frame is a packet with its prefix: a virtio-net header (`vnet`) if the kernel supports it for UDP, and an Ethernet
-header on a packet socket. A frame can be written unchanged to another device of the same kind. A *batch* is one
-frame with several UDP datagrams (GSO).
+Each read or write transfers one *frame*: [virtio-net header] [Ethernet header] IP packet. The first header (`vnet.py`)
+is present if the kernel supports it for UDP, and the second on a packet socket. A frame can be written unchanged to
+another device of the same kind. With the first header, one GSO packet can hold several UDP datagrams.
 """
 
 import ctypes
@@ -14,6 +16,7 @@ import fcntl
 import os
 import socket
 import struct
+from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import features, libc, netlink, vnet
@@ -21,8 +24,9 @@ from appswitch.linux import features, libc, netlink, vnet
 MTU = 65535
 """The largest possible MTU, so that no datagram is fragmented on its way to the relay."""
 
+#: The kinds of device: TUN or a veth pair with a packet socket, each without or with the virtio-net header.
 TUN, PACKET = "tun", "packet"
-TUN_VNET, PACKET_VNET = "tun-vnet", "packet-vnet"
+TUN_VNET, PACKET_VNET = _VNET_KINDS = "tun-vnet", "packet-vnet"
 
 _CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x400454CA, 0x0001, 0x1000, 0x4000
@@ -41,18 +45,14 @@ V6_HEADER = _PROGRAM_ADDRESS + _PROGRAM_ADDRESS + b"\x86\xdd"
 
 LINK_HEADER_SIZE = {TUN: 0, PACKET: _ETHERNET_HEADER_SIZE, TUN_VNET: 0, PACKET_VNET: _ETHERNET_HEADER_SIZE}
 """The size of the link-layer header for each kind of device."""
-PREFIX_SIZE = {
-    TUN: 0,
-    PACKET: _ETHERNET_HEADER_SIZE,
-    TUN_VNET: vnet.SIZE,
-    PACKET_VNET: vnet.SIZE + _ETHERNET_HEADER_SIZE,
-}
+PREFIX_SIZE = {kind: size + (vnet.SIZE if kind in _VNET_KINDS else 0) for kind, size in LINK_HEADER_SIZE.items()}
 """The size of all headers before the IP packet in a frame, for each kind of device."""
-_MAX_FRAME_SIZE = 40 + 65535 + max(PREFIX_SIZE.values())  # a batch may exceed the MTU, up to IPv6's limit
+#: A GSO packet may exceed the MTU, up to an IPv6 header and the largest payload.
+_MAX_FRAME_SIZE = 40 + 65535 + max(PREFIX_SIZE.values())
 
 
 class ProgramDevice(NamedTuple):
-    """A device in a program's namespace (`ifindex`), and the descriptor of its other end.
+    """A device in a program's namespace (`ifindex`), and the descriptor through which the relay uses it.
 
     `kind` is a key of LINK_HEADER_SIZE and must be passed along with `fd`. `fd` is non-blocking and close-on-exec. The
     device disappears when its last copy is closed.
@@ -86,9 +86,8 @@ def open_device(name: str) -> ProgramDevice:
         raise
 
 
-def has_header(kind: str) -> bool:
-    """Return whether this kind of device puts a virtio-net header before each packet."""
-    return kind in (TUN_VNET, PACKET_VNET)
+def has_vnet_header(kind: str) -> bool:
+    return kind in _VNET_KINDS
 
 
 def read_frame(fd: int) -> bytes:
@@ -101,20 +100,16 @@ def write_packet(fd: int, kind: str, packet: bytes, offload: vnet.Unfinished = v
 
     Raises OSError, and drops the packet, if the device is full (EAGAIN, ENOBUFS) or down (EIO, ENETDOWN).
     """
-    link = LINK_HEADER_SIZE[kind]
-    if link:
+    link_size = LINK_HEADER_SIZE[kind]
+    if link_size:
         packet = (V4_HEADER if packet[0] >> 4 == 4 else V6_HEADER) + packet
-    if has_header(kind):
-        packet = vnet.pack(offload, link) + packet
+    if has_vnet_header(kind):
+        packet = vnet.pack(offload, link_size) + packet
     os.write(fd, packet)
 
 
-def try_tun() -> None:
-    """Raise OSError if this user cannot create TUN devices, even in a private network namespace."""
-    os.close(_open_clone_device())
-
-
-def _open_clone_device() -> int:
+def open_tun_control() -> int:
+    """Open /dev/net/tun. Raises OSError if this user cannot create TUN devices, even in a private network namespace."""
     if features.left_out(features.TUN):
         raise OSError(errno.ENODEV, os.strerror(errno.ENODEV))
     return os.open("/dev/net/tun", os.O_RDWR | os.O_CLOEXEC | os.O_NONBLOCK)
@@ -122,7 +117,7 @@ def _open_clone_device() -> int:
 
 def _open_tun(name: str) -> tuple[str, int]:
     """Create a TUN device, and return its kind and descriptor."""
-    fd = _open_clone_device()
+    fd = open_tun_control()
     kind = TUN if features.left_out(features.VNET) else TUN_VNET
     flags = _IFF_TUN | _IFF_NO_PI | (_IFF_VNET_HDR if kind == TUN_VNET else 0)
     try:
@@ -130,7 +125,7 @@ def _open_tun(name: str) -> tuple[str, int]:
         if kind == TUN_VNET:
             try:
                 fcntl.ioctl(fd, _TUNSETOFFLOAD, _TUN_F_CSUM | _TUN_F_USO)
-            except OSError:  # before Linux 6.2, batches are segmented in the sender's namespace
+            except OSError:  # before Linux 6.2, GSO packets are segmented in the sender's namespace
                 fcntl.ioctl(fd, _TUNSETOFFLOAD, _TUN_F_CSUM)
     except OSError:
         os.close(fd)
@@ -146,72 +141,77 @@ def _open_veth(name: str) -> tuple[str, int]:
     try:
         libc.call("unshare", _CLONE_NEWNET)
         try:
-            hidden, end, index = _create_hidden_end(name, program_namespace)
+            peer_route, packet_socket, peer_index = _create_veth_pair(name, program_namespace)
         finally:
             libc.call("setns", program_namespace, _CLONE_NEWNET)
     finally:
         os.close(program_namespace)
-    with hidden, end:
-        kind = PACKET_VNET if _enable_vnet_header(end) else PACKET
+    with peer_route, packet_socket:
+        kind = PACKET_VNET if _enable_vnet_header(packet_socket) else PACKET
         if kind == PACKET:
             _disable_checksum_offload(name)
         with netlink.RouteSocket() as route:
             bring_up(route, socket.if_nametoindex(name))
-        # The link has carrier once both ends are up, but the first end transmits only after the kernel's linkwatch has
-        # run. Without this wait, its first packets may be dropped.
-        hidden.wait_until_running(index)
-        return kind, end.detach()
+        # The peer came up first, so it transmits only after the kernel has noticed that the link is up (linkwatch).
+        # Without this wait, its first packets may be dropped.
+        peer_route.wait_until_running(peer_index)
+        return kind, packet_socket.detach()
 
 
-def _create_hidden_end(name: str, program_namespace: int) -> tuple[netlink.RouteSocket, socket.socket, int]:
-    """Create the veth pair, and bring up our end. Return a netlink socket, a packet socket and the end's ifindex."""
-    pair = netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)
-    route = netlink.RouteSocket(watch=True)
-    route.ask(pair)
-    bring_up(route, socket.if_nametoindex(_PEER_NAME))
-    flags = socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC
-    end = socket.socket(socket.AF_PACKET, flags, 0)
-    end.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
-    end.bind((_PEER_NAME, _ETH_P_ALL))  # binding before it is up would make the first read fail with ENETDOWN
-    return route, end, socket.if_nametoindex(_PEER_NAME)
+def _create_veth_pair(name: str, program_namespace: int) -> tuple[netlink.RouteSocket, socket.socket, int]:
+    """Create the pair from inside the hidden namespace, and bring up the peer device, which stays there.
 
-
-def _enable_vnet_header(end: socket.socket) -> bool:
-    """Enable the virtio-net header on the packet socket if it supports UDP batches (Linux 6.2). Return whether it
-    does.
+    Return a netlink socket of that namespace, the packet socket, and the peer's ifindex.
     """
+    route = netlink.RouteSocket(watch=True)
+    route.ask(netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU))
+    index = socket.if_nametoindex(_PEER_NAME)
+    bring_up(route, index)
+    packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC, 0)
+    packet_socket.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)
+    packet_socket.bind((_PEER_NAME, _ETH_P_ALL))  # binding before it is up would fail the first read with ENETDOWN
+    return route, packet_socket, index
+
+
+def _enable_vnet_header(packet_socket: socket.socket) -> bool:
+    """Enable the virtio-net header if packet sockets support UDP GSO (Linux 6.2). Return whether they do."""
     if features.left_out(features.VNET):
         return False
-    end.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
+    packet_socket.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 1)
     try:
-        end.send(_batch_probe())  # it is dropped, because the other end is down
+        packet_socket.send(_gso_test_frame())  # it is dropped, because the program's device is still down
     except OSError as error:
         if error.errno == errno.EINVAL:
-            end.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 0)
+            packet_socket.setsockopt(_SOL_PACKET, _PACKET_VNET_HDR, 0)
             return False
     return True
 
 
-def _batch_probe() -> bytes:
-    """Return a minimal UDP batch, which a kernel without support for batches rejects with EINVAL."""
-    batch = vnet.pack(vnet.Unfinished(20, 1), _ETHERNET_HEADER_SIZE)
-    return batch + V4_HEADER + struct.pack("!B8xB10xHHHH", 0x45, socket.IPPROTO_UDP, 9, 9, 10, 0) + bytes(2)
+def _gso_test_frame() -> bytes:
+    """Return a frame with two UDP datagrams of one byte, which a kernel without UDP GSO rejects with EINVAL."""
+    ip_header = struct.pack("!B8xB10x", 0x45, socket.IPPROTO_UDP)  # version and header length, protocol
+    udp = struct.pack("!HHHH", 9, 9, 10, 0) + bytes(2)  # ports (discard), length, checksum, payload
+    offload = vnet.Unfinished(start=len(ip_header), segment=1)
+    return vnet.pack(offload, _ETHERNET_HEADER_SIZE) + V4_HEADER + ip_header + udp
 
 
 def veth_recipe(name: str, program_namespace: int) -> tuple[bytes, bytes, bytes]:
-    """Return what native/launcher/device.c sends: netlink requests for each end, and between them `_batch_probe`."""
-    up = netlink.Batch()
-    bring_up(up, 0)
-    pair = netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)
-    hidden, own = ([netlink.by_name(message, end) for message in up.messages] for end in (_PEER_NAME, name))
-    return netlink.datagram([pair, *hidden]), _batch_probe(), netlink.datagram(own)
+    """Return the three messages with which the C launcher (native/launcher/device.c) does what `_open_veth` does.
+
+    They are: netlink requests for the hidden namespace, the GSO test frame, and requests for the program's namespace.
+    """
+    up_requests = netlink.Batch()
+    bring_up(up_requests, 0)  # the indexes are not known yet, so the devices are addressed by name
+    create_pair = netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU)
+    peer_up = [netlink.by_name(message, _PEER_NAME) for message in up_requests.messages]
+    device_up = [netlink.by_name(message, name) for message in up_requests.messages]
+    return netlink.datagram([create_pair, *peer_up]), _gso_test_frame(), netlink.datagram(device_up)
 
 
 def bring_up(route: netlink.Requests, index: int) -> None:
-    try:
+    """Bring a device up without ARP, multicast or a link-local address, so that it sends nothing by itself."""
+    with suppress(OSError):  # without IPv6 there is no link-local address to prevent
         route.ask(netlink.no_link_local_message(index))
-    except OSError:
-        pass  # without IPv6 there is no link-local address to suppress
     route.ask(netlink.link_message(index, up=True, arp=False, multicast=False, mtu=MTU))
 
 

@@ -1,7 +1,8 @@
 """Inspects and edits another process's epoll(7) registrations, and tests whether a file has other references.
 
-The worker needs this when it replaces a program's socket: the registrations must move to the new socket. In this file,
-`number` is a descriptor number in the program, and `epoll` is our own copy of its epoll descriptor.
+The worker (the process that answers a program's system calls) needs this when it replaces the program's socket: the
+registrations must move to the new socket. In this file, `number` and `epoll_number` are descriptor numbers in the
+program, and `epoll` is our own copy of its epoll descriptor.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import struct
 from typing import NamedTuple
 
 from appswitch.linux.arch import NR
-from appswitch.linux.libc import libc
+from appswitch.linux.libc import last_error, libc
 
 _KCMP_EPOLL_TFD = 7
 EVENTPOLL = "anon_inode:[eventpoll]"
@@ -25,8 +26,8 @@ _epoll_ctl.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_char_p
 _EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # packed only on x86-64
 _getpid = os.getpid
 
-#: Our descriptor numbers that must never be borrowed, because their files have record locks. Closing any descriptor of
-#: a file releases all of those (fcntl(2)).
+#: Our descriptor numbers that `_borrow_number` must not use, because their files have record locks. Closing any
+#: descriptor of a file releases all of those (fcntl(2)).
 never_lent: set[int] = set()
 _ALWAYS_READY = select.EPOLLOUT | select.EPOLLHUP
 #: epoll always reports these events, unless EPOLLONESHOT has fired.
@@ -50,7 +51,7 @@ def registered(tid: int, epoll_number: int, number: int, ours: int) -> bool | No
         if result == 0:
             return True
         if result < 0:
-            return False if ctypes.get_errno() == 2 else None
+            return False if ctypes.get_errno() == errno.ENOENT else None
         slot.toff += 1  # another file was registered under the same number; try the next one
 
 
@@ -65,8 +66,7 @@ def modify(epoll: int, fd: int, events: int, data: int) -> None:
 
 def _control(epoll: int, operation: int, fd: int, events: int, data: int) -> None:
     if _epoll_ctl(epoll, operation, fd, _EVENT.pack(events, data)) < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+        raise last_error()
 
 
 class LastReference:
@@ -85,9 +85,7 @@ class LastReference:
         self.fd = self._epoll.fileno()
 
     def close_and_check(self, fd: int) -> bool:
-        """Close `fd`, and return True if it was the last reference. It must be always ready, like an unconnected
-        socket.
-        """
+        """Close `fd`, and return whether it was the last reference. It must always be ready, like a new socket."""
         try:
             self._epoll.register(fd, _ALWAYS_READY)
         finally:
@@ -104,9 +102,9 @@ def registration(tid: int, epoll_number: int, number: int) -> tuple[int, int] | 
     with open(f"/proc/{tid}/fdinfo/{epoll_number}", "rb") as file:
         for line in file:
             if line.startswith(b"tfd:"):
-                fields = line.split()
-                if int(fields[1]) == number:
-                    return int(fields[3], 16), int(fields[5], 16)
+                _, target, _, events, _, data, *_ = line.split()
+                if int(target) == number:
+                    return int(events, 16), int(data, 16)
     return None
 
 
@@ -133,8 +131,8 @@ def items(tid: int, epoll_number: int, inode: int) -> tuple[list[EpollItem], int
     registrations = []
     for line in data.splitlines() if b" ino:%x " % inode in data else ():
         if line.startswith(b"tfd:") and b" ino:%x " % inode in line:
-            fields = line.split()
-            registrations.append(EpollItem(int(fields[1]), int(fields[3], 16), int(fields[5], 16)))
+            _, number, _, events, _, user_data, *_ = line.split()
+            registrations.append(EpollItem(int(number), int(events, 16), int(user_data, 16)))
     return registrations, len(data)
 
 

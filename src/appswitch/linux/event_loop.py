@@ -43,11 +43,8 @@ class EventLoop(Timers):
 
     def turn(self, timeout: float | None = None) -> int:
         """Wait up to `timeout` seconds for events or a timer, and run the callbacks. Return the number of events."""
-        if (
-            self._timers
-            and (next_timer := self.next_timeout()) is not None
-            and (timeout is None or next_timer < timeout)
-        ):
+        next_timer = self.next_timeout() if self._timers else None
+        if next_timer is not None and (timeout is None or next_timer < timeout):
             timeout = next_timer
         ready_fds = self._epoll.poll(timeout, 256)
         for fd, events in ready_fds:

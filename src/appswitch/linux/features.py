@@ -1,5 +1,4 @@
-"""The kernel features that AppSwitch uses and a system may lack, with their requirements and the effect of their
-absence.
+"""The kernel features that AppSwitch uses and a system may lack, and what happens without each.
 
 Tests can disable features by listing them, separated by commas, in APPSWITCH_WITHOUT. `appswitch up` and `appswitch
 run` read that variable once at startup. Each wrapper checks `left_out` before it first uses its feature.
@@ -15,7 +14,7 @@ LANDLOCK, PASS_RIGHTS, PIDFD_THREAD = "landlock", "pass-rights", "pidfd-thread"
 USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vnet", "ptrace"
 UDP_OFFLOAD = "udp-offload"
 ACCESS = "process-access"
-#: These are not kernel features: the compiled core (trap/core.py) and the compiled launcher (launch/launcher.py).
+#: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
 
 

@@ -7,8 +7,8 @@ import os
 import struct
 
 from appswitch.linux import features, libc
+from appswitch.linux.arch import NR
 
-_CREATE_RULESET, _RESTRICT_SELF = 444, 446
 _CREATE_RULESET_VERSION = 1
 _ACCESS_NET_CONNECT_TCP = 1 << 1
 _PR_SET_NO_NEW_PRIVS = 38
@@ -19,7 +19,7 @@ NETWORK_ABI = 4
 def abi() -> int:
     """Return the kernel's Landlock ABI version, or 0 if Landlock is missing or disabled."""
     try:
-        return libc.syscall(_CREATE_RULESET, None, 0, _CREATE_RULESET_VERSION)
+        return libc.syscall(NR.landlock_create_ruleset, None, 0, _CREATE_RULESET_VERSION)
     except OSError as error:
         if error.errno in (errno.ENOSYS, errno.EOPNOTSUPP):
             return 0
@@ -37,15 +37,15 @@ def deny_tcp_connect() -> bool:
         return False
     # struct landlock_ruleset_attr as of ABI 4: handled_access_fs, handled_access_net.
     attributes = struct.pack("=QQ", 0, _ACCESS_NET_CONNECT_TCP)
-    ruleset = libc.syscall(_CREATE_RULESET, attributes, len(attributes), 0)
+    ruleset = libc.syscall(NR.landlock_create_ruleset, attributes, len(attributes), 0)
     try:
         try:
-            libc.syscall(_RESTRICT_SELF, ruleset, 0)
+            libc.syscall(NR.landlock_restrict_self, ruleset, 0)
         except OSError as error:
             if error.errno != errno.EPERM:
                 raise
             libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-            libc.syscall(_RESTRICT_SELF, ruleset, 0)
+            libc.syscall(NR.landlock_restrict_self, ruleset, 0)
     finally:
         os.close(ruleset)
     return True

@@ -33,6 +33,12 @@ def syscall(number: int, *args: Argument) -> int:
     return result
 
 
+def last_error() -> OSError:
+    """Return the exception for the errno of a call that was made directly through ctypes."""
+    errno = ctypes.get_errno()
+    return OSError(errno, os.strerror(errno))
+
+
 def _as_longs(args: tuple[Argument, ...]) -> list[object]:
     # ctypes would pass a Python int as a 32-bit int: flags and addresses need the whole register.
     return [ctypes.c_long(arg) if isinstance(arg, int) else arg for arg in args]

@@ -13,7 +13,7 @@ import socket
 import struct
 import sys
 
-from appswitch.linux import features, libc
+from appswitch.linux import features, libc, procfs
 from appswitch.linux.capabilities import NET_BIND_SERVICE, SIOCGSKNS
 
 _CLONE_NEWNS, _CLONE_NEWUTS, _CLONE_NEWUSER, _CLONE_NEWNET = 0x00020000, 0x04000000, 0x10000000, 0x40000000
@@ -60,10 +60,8 @@ def enter(*, user: bool) -> None:
         _make_mounts_slave()
     except OSError as error:
         names = [name for name, _, _ in _USERNS_SYSCTLS] + [*_LIMIT_SYSCTLS, APPARMOR_RESTRICTION]
-        error_number = error.errno or 0
-        raise NamespaceError(
-            error_number, explain(error_number, user, {name: sysctl(name) for name in names})
-        ) from None
+        sysctls = {name: sysctl(name) for name in names}
+        raise NamespaceError(error.errno or 0, explain(error.errno or 0, user, sysctls)) from None
 
 
 def keep_bind_capability() -> None:
@@ -115,8 +113,7 @@ def _make_mounts_slave() -> None:
 def mount_over(target: str, source: str) -> None:
     """Bind-mount the file `source` read-only over `target` in this mount namespace.
 
-    A symbolic link is covered itself, not followed, because the mount disappears when the host replaces the file
-    beneath.
+    A symbolic link is itself covered, not followed: a mount on its target would vanish when the host replaces that.
     """
     attributes = _MOUNT_ATTR_RDONLY.to_bytes(8, sys.byteorder) + bytes(24)  # struct mount_attr
     tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)
@@ -178,11 +175,7 @@ def _limit_advice(error_number: int, sysctls: dict[str, str]) -> str:
 
 def sysctl(name: str) -> str:
     """Return a sysctl's value, or "" if this kernel does not have it."""
-    try:
-        with open("/proc/sys/" + name.replace(".", "/")) as file:
-            return file.read().strip()
-    except OSError:
-        return ""
+    return procfs.read_text("/proc/sys/" + name.replace(".", "/")).strip()
 
 
 def _write(path: str, text: str) -> None:

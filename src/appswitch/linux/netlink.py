@@ -1,6 +1,6 @@
 """Configures network devices, addresses and routes with rtnetlink (rtnetlink(7), RFC 3549).
 
-Each function named `…_message` is pure and builds one request. `RouteSocket.ask` sends several requests in one
+Each function named `…_message` only builds one request. `RouteSocket.ask` sends several requests in one
 datagram, and waits for the kernel to acknowledge each.
 """
 
@@ -21,13 +21,17 @@ _IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_MTU, _IFLA_LINKINFO, _IFLA_AF_SPEC, _IFLA_NET
 # The size limits of a coalesced packet: first for IPv6 (and IPv4 before Linux 6.3), then for IPv4.
 _IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_MAX_SIZE = 41, 58, 63, 64
 _IFLA_INFO_KIND, _IFLA_INFO_DATA, _VETH_INFO_PEER = 1, 2, 1
-_IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 8, 1
+_IFLA_INET_CONF, _IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 1, 8, 1
+_IPV4_DEVCONF = {"rp_filter": 8, "accept_local": 23, "route_localnet": 26}  # linux/ip.h
 _IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_F_NODAD, _FOREVER = 1, 2, 6, 0x02, 0xFFFFFFFF
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTNH_F_ONLINK = 1, 4, 5, 7, 4
 _RT_TABLE_MAIN, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RT_SCOPE_HOST = 254, 255, 3, 253, 254
 _RTN_UNICAST, _RTN_LOCAL, _RTN_MULTICAST, _RTN_THROW = 1, 2, 5, 9
 _IFF_UP, _IFF_NOARP, _IFF_MULTICAST = 0x1, 0x80, 0x1000
 _RUNNING = 0x40 | 0x10000  # IFF_RUNNING | IFF_LOWER_UP
+_IFINFOMSG = struct.Struct("=BxHiII")  # family, device type, index, flags, mask of the flags to change
+#: Family, prefix lengths of destination and source, TOS, table, protocol, scope, type, flags.
+RTMSG = struct.Struct("=BBBBBBBBI")
 
 _SOL_NETLINK, _NETLINK_CAP_ACK = 270, 10
 _RTMGRP_LINK = 1
@@ -43,7 +47,7 @@ def family_of(address: str) -> int:
 
 
 def _new_link_message(flags: int, index: int, state: int, change: int, attributes: bytes) -> Message:
-    return _RTM_NEWLINK, flags, struct.pack("=BxHiII", 0, 0, index, state, change) + attributes
+    return _RTM_NEWLINK, flags, _IFINFOMSG.pack(0, 0, index, state, change) + attributes
 
 
 def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: bool = True, mtu: int = 0) -> Message:
@@ -68,12 +72,19 @@ def large_packets_message(index: int, size: int) -> Message:
 def alternative_name_message(index: int, name: str) -> Message:
     """Build a request that gives a device an alternative name, which works in lookups but is not listed."""
     names = attribute(_IFLA_PROP_LIST | _NESTED, attribute(_IFLA_ALT_IFNAME, name.encode() + b"\0"))
-    return _RTM_NEWLINKPROP, CREATE, struct.pack("=BxHiII", 0, 0, index, 0, 0) + names
+    return _RTM_NEWLINKPROP, CREATE, _IFINFOMSG.pack(0, 0, index, 0, 0) + names
 
 
 def delete_link_message(index: int) -> Message:
     """Build a request that deletes a device, including the other end of a veth pair."""
-    return _RTM_DELLINK, ACK, struct.pack("=BxHiII", 0, 0, index, 0, 0)
+    return _RTM_DELLINK, ACK, _IFINFOMSG.pack(0, 0, index, 0, 0)
+
+
+def ipv4_settings_message(index: int, **settings: int) -> Message:
+    """Build a request that sets net.ipv4.conf.DEVICE.*. This also works where /proc/sys is read-only."""
+    values = b"".join(attribute(_IPV4_DEVCONF[name], struct.pack("=I", value)) for name, value in settings.items())
+    spec = attribute(_IFLA_AF_SPEC, attribute(socket.AF_INET, attribute(_IFLA_INET_CONF, values)))
+    return _new_link_message(ACK, index, 0, 0, spec)
 
 
 def no_link_local_message(index: int) -> Message:
@@ -87,21 +98,18 @@ def veth_message(name: str, address: bytes, peer: str, peer_address: bytes, peer
 
     Both ends start down. The addresses are 6-byte Ethernet addresses, and `mtu` excludes the Ethernet header.
     """
-    peer_attributes = (
-        bytes(16)  # the peer's own ifinfomsg
-        + attribute(_IFLA_IFNAME, peer.encode() + b"\0")
-        + attribute(_IFLA_ADDRESS, peer_address)
-        + attribute(_IFLA_MTU, struct.pack("=I", mtu))
-        + attribute(_IFLA_NET_NS_FD, struct.pack("=I", peer_namespace))
-    )
-    info = attribute(_IFLA_INFO_KIND, b"veth") + attribute(_IFLA_INFO_DATA, attribute(_VETH_INFO_PEER, peer_attributes))
-    own_attributes = (
-        attribute(_IFLA_IFNAME, name.encode() + b"\0")
-        + attribute(_IFLA_ADDRESS, address)
-        + attribute(_IFLA_MTU, struct.pack("=I", mtu))
-        + attribute(_IFLA_LINKINFO, info)
-    )
-    return _new_link_message(CREATE, 0, 0, 0, own_attributes)
+
+    def device(name: str, address: bytes) -> bytes:
+        return (
+            attribute(_IFLA_IFNAME, name.encode() + b"\0")
+            + attribute(_IFLA_ADDRESS, address)
+            + attribute(_IFLA_MTU, struct.pack("=I", mtu))
+        )
+
+    peer_link = bytes(_IFINFOMSG.size) + device(peer, peer_address)
+    peer_link += attribute(_IFLA_NET_NS_FD, struct.pack("=I", peer_namespace))
+    info = attribute(_IFLA_INFO_KIND, b"veth") + attribute(_IFLA_INFO_DATA, attribute(_VETH_INFO_PEER, peer_link))
+    return _new_link_message(CREATE, 0, 0, 0, device(name, address) + attribute(_IFLA_LINKINFO, info))
 
 
 def address_message(index: int, address: str, *, deprecated: bool = False, prefix: int = 0) -> Message:
@@ -129,7 +137,7 @@ def local_route_message(index: int, address: str) -> Message:
     """
     family = family_of(address)
     packed, scope = socket.inet_pton(family, address), _RT_SCOPE_HOST if family == socket.AF_INET else 0
-    body = struct.pack("=BBBBBBBBI", family, len(packed) * 8, 0, 0, _RT_TABLE_LOCAL, _RTPROT_BOOT, scope, _RTN_LOCAL, 0)
+    body = RTMSG.pack(family, len(packed) * 8, 0, 0, _RT_TABLE_LOCAL, _RTPROT_BOOT, scope, _RTN_LOCAL, 0)
     body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
     return _RTM_NEWROUTE, CREATE, body
 
@@ -137,7 +145,7 @@ def local_route_message(index: int, address: str) -> Message:
 def default_route_message(index: int, family: int, source: str = "") -> Message:
     """Build a request for a default route through a device, without a gateway. `source` is the preferred source."""
     scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0  # IPv6 routes have no scope
-    body = struct.pack("=BBBBBBBBI", family, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
+    body = RTMSG.pack(family, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
     body += attribute(_RTA_OIF, struct.pack("=I", index))
     if source:
         body += attribute(_RTA_PREFSRC, socket.inet_pton(family, source))
@@ -148,20 +156,20 @@ def gateway_message(index: int, gateway: str) -> Message:
     """Build a request that replaces the IPv4 default route with one through this gateway, or through none if ""."""
     if not gateway:
         return _RTM_NEWROUTE, frames.REPLACE, default_route_message(index, socket.AF_INET)[2]
-    fields = socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_UNICAST, _RTNH_F_ONLINK
-    body = struct.pack("=BBBBBBBBI", *fields) + attribute(_RTA_OIF, struct.pack("=I", index))
+    body = RTMSG.pack(socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_UNICAST, _RTNH_F_ONLINK)
+    body += attribute(_RTA_OIF, struct.pack("=I", index))
     return _RTM_NEWROUTE, frames.REPLACE, body + attribute(_RTA_GATEWAY, socket.inet_aton(gateway))
 
 
 def no_route_message(family: int, network: str, prefix_length: int) -> Message:
     """Build a request that makes a network unreachable. Sending to it fails with ENETUNREACH, as without a route."""
-    body = struct.pack("=BBBBBBBBI", family, prefix_length, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0)
+    body = RTMSG.pack(family, prefix_length, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_THROW, 0)
     return _RTM_NEWROUTE, CREATE, body + attribute(_RTA_DST, socket.inet_pton(family, network))
 
 
 def no_multicast_message(index: int) -> Message:
     """Build a request that deletes the IPv6 multicast route that the kernel has added for a device."""
-    body = struct.pack("=BBBBBBBBI", socket.AF_INET6, 8, 0, 0, _RT_TABLE_LOCAL, 0, 0, _RTN_MULTICAST, 0)
+    body = RTMSG.pack(socket.AF_INET6, 8, 0, 0, _RT_TABLE_LOCAL, 0, 0, _RTN_MULTICAST, 0)
     body += attribute(_RTA_DST, b"\xff" + bytes(15)) + attribute(_RTA_OIF, struct.pack("=I", index))
     return _RTM_DELROUTE, ACK, body
 
@@ -182,7 +190,7 @@ def query(kind: int, flags: int, request: bytes) -> Iterator[bytes]:
 
 
 class Requests:
-    """A destination for requests: either the kernel or a batch."""
+    """A destination for requests: the kernel (`RouteSocket`) or a list (`Batch`)."""
 
     def ask(self, *messages: Message) -> None:
         raise NotImplementedError

@@ -6,8 +6,7 @@ import ctypes
 import os
 from collections.abc import Iterable
 
-#: The index of `arg_start` among the fields after the command name in /proc/PID/stat (proc_pid_stat(5)).
-_START_FIELD = 45
+from appswitch.linux import procfs
 
 
 def hide(secrets: Iterable[str]) -> None:
@@ -27,6 +26,5 @@ def replace(title: str) -> None:
 
 def _argv_area() -> tuple[int, int]:
     """Return the address and size of the memory that holds the arguments."""
-    with open("/proc/self/stat", "rb") as file:
-        start, end = map(int, file.read().rpartition(b")")[2].split()[_START_FIELD : _START_FIELD + 2])
+    start, end = procfs.stat_numbers("self", procfs.STAT_ARG_START, procfs.STAT_ARG_END)
     return start, end - start

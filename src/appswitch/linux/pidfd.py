@@ -9,7 +9,7 @@ import threading
 
 from appswitch.linux import features
 from appswitch.linux.arch import NR
-from appswitch.linux.libc import libc
+from appswitch.linux.libc import last_error, libc
 
 _THREAD = os.O_EXCL  # PIDFD_THREAD, Linux 6.9
 _syscall = libc.syscall
@@ -24,8 +24,7 @@ def open_thread(tid: int) -> int:
         _has_thread_pidfds = supports_thread_pidfds()
     fd = _syscall(NR.pidfd_open, tid, _THREAD) if _has_thread_pidfds else _syscall(NR.pidfd_open, thread_group(tid), 0)
     if fd < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+        raise last_error()
     return int(fd)
 
 
@@ -44,8 +43,7 @@ def copy_descriptor(pidfd: int, number: int) -> int:
     """Return a close-on-exec duplicate of the process's descriptor `number`. Raises OSError (EBADF, ESRCH, EPERM)."""
     fd = _syscall(NR.pidfd_getfd, pidfd, number, 0)
     if fd < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+        raise last_error()
     return int(fd)
 
 

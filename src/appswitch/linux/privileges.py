@@ -6,6 +6,7 @@ import os
 from typing import NamedTuple
 
 from appswitch.linux import namespace
+from appswitch.linux.procfs import read_text
 
 #: The capabilities that root needs, with their numbers. NET_RAW is for the veth pair that replaces a TUN device.
 _CAPABILITIES = {"SYS_ADMIN": 21, "NET_ADMIN": 12, "SYS_PTRACE": 19, "NET_RAW": 13}
@@ -29,13 +30,13 @@ class Privileges(NamedTuple):
 
 def current() -> Privileges:
     """Return the privileges of this process."""
-    status = dict(line.split(":", 1) for line in _read("/proc/self/status").splitlines() if ":" in line)
+    status = dict(line.split(":", 1) for line in read_text("/proc/self/status").splitlines() if ":" in line)
     return Privileges(
         root=os.geteuid() == 0,
         capabilities=int(status.get("CapEff", "-1"), 16),
         container=any(map(os.path.exists, _CONTAINER_MARKERS)),
         seccomp=status.get("Seccomp", "").strip() == "2",
-        apparmor_profile=_read("/proc/self/attr/current"),
+        apparmor_profile=read_text("/proc/self/attr/current"),
         has_tun=os.path.exists("/dev/net/tun"),
         userns_restricted=namespace.sysctl(namespace.APPARMOR_RESTRICTION) == "1",
     )
@@ -43,9 +44,8 @@ def current() -> Privileges:
 
 def remedy(privileges: Privileges) -> str:
     """Return advice that covers everything that is missing, as one clause, or "" if nothing is known to be missing."""
-    apparmor = (
-        ["--security-opt apparmor=unconfined"] if privileges.apparmor_profile.startswith(_ENGINE_PROFILES) else []
-    )
+    is_confined = privileges.apparmor_profile.startswith(_ENGINE_PROFILES)
+    apparmor = ["--security-opt apparmor=unconfined"] if is_confined else []
     options = []
     if privileges.root:
         missing = [
@@ -68,11 +68,3 @@ def with_remedy(error: str, privileges: Privileges) -> str:
     """Replace the advice after the last colon of a permission error with the whole remedy, if there is one."""
     fix = remedy(privileges)
     return f"{error.rpartition(': ')[0] or error}: {fix}" if fix else error
-
-
-def _read(path: str) -> str:
-    try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read()
-    except OSError:
-        return ""

@@ -1,6 +1,4 @@
-"""Finds the kernel features (see `features`) that this system lacks, by trying each one. `up` and `status` report
-them.
-"""
+"""Tries each kernel feature of `features.py` to find those that this system lacks, for `up` and `status`."""
 
 from __future__ import annotations
 
@@ -47,23 +45,22 @@ def missing() -> dict[str, str]:
 
 def _probe_all() -> dict[str, str]:
     own_privileges, refused_calls = privileges.current(), access.refused()  # first: later probes change this process
-    notify, send, sync = _probe_seccomp()
+    has_notify, has_addfd_send, has_sync_wake_up = _probe_seccomp()
     present: dict[str, bool] = {
-        features.NOTIFY: notify,
-        features.ADDFD_SEND: send,
+        features.NOTIFY: has_notify,
+        features.ADDFD_SEND: has_addfd_send,
         features.PTRACE: namespace.sysctl("kernel.yama.ptrace_scope") != _YAMA_NO_ATTACH,
         features.LANDLOCK: landlock.abi() >= landlock.NETWORK_ABI,
         features.PASS_RIGHTS: _works(_probe_pass_rights),
-        features.SYNC_WAKE_UP: sync,
+        features.SYNC_WAKE_UP: has_sync_wake_up,
         features.PIDFD_THREAD: pidfd.supports_thread_pidfds(),
-        features.TUN: _works(device.try_tun),
+        features.TUN: _works(lambda: os.close(device.open_tun_control())),
         features.UDP_OFFLOAD: _works(tcx.check_support),
     }
     consequences = {name: FEATURES[name].without for name in FEATURES if left_out(name) or not present.get(name, True)}
     if refused_calls:
         consequences[features.ACCESS] = privileges.with_remedy(features.refusal(refused_calls), own_privileges)
-    refusal = _probe_user_namespaces(own_privileges)
-    if refusal:
+    if refusal := _probe_user_namespaces(own_privileges):
         consequences[features.USER_NAMESPACES] = refusal
     return consequences
 
@@ -87,7 +84,7 @@ def _probe_seccomp() -> tuple[bool, bool, bool]:
     except OSError:
         return False, _UNKNOWN, _UNKNOWN
     try:
-        seccomp.hand_over(listener, 0, listener, True)
+        seccomp.hand_over(listener, call_id=0, source=listener, cloexec=True)
         send = True
     except OSError as error:
         send = error.errno == errno.ENOENT  # no such call ID; EINVAL would mean no such flag

@@ -1,10 +1,53 @@
-"""Reads other processes' descriptors, threads and system calls from /proc (proc_pid_fd(5), proc_pid_fdinfo(5))."""
+"""Reads processes' descriptors, threads, system calls and status from /proc (proc(5))."""
 
 from __future__ import annotations
 
 import os
 from contextlib import suppress
 from typing import NamedTuple
+
+#: The numbers of fields in proc_pid_stat(5).
+STAT_PARENT, STAT_FLAGS, STAT_START_TIME, STAT_SIGIGNORE, STAT_SIGCATCH = 4, 9, 22, 33, 34
+STAT_CPU_TIMES, STAT_ARG_START, STAT_ARG_END = (14, 15, 16, 17), 48, 49
+
+
+def read_text(path: str) -> str:
+    """Return the content of a file, or "" if it cannot be read."""
+    try:
+        with open(path, encoding="utf-8", errors="replace") as file:
+            return file.read()
+    except OSError:
+        return ""
+
+
+def stat_numbers(process: int | str, *numbers: int) -> list[int]:
+    """Return these numeric fields of /proc/PID/stat. Raises OSError if the process has exited."""
+    with open(f"/proc/{process}/stat", "rb", buffering=0) as file:
+        fields = file.read().rpartition(b")")[2].split()  # field 2, the command name, may contain anything
+    return [int(fields[number - 3]) for number in numbers]
+
+
+class Dispositions(NamedTuple):
+    """Bit masks of signals, in which bit 0 is signal 1. Real-time signals are not included."""
+
+    ignored: int
+    handled: int
+
+    def are_default(self, number: int) -> bool:
+        """Return whether this signal is neither ignored nor handled."""
+        return not (self.ignored | self.handled) >> number - 1 & 1
+
+
+def dispositions(tid: int) -> Dispositions:
+    """Return the signal dispositions of a thread's process. Raises OSError if it has exited."""
+    return Dispositions(*stat_numbers(tid, STAT_SIGIGNORE, STAT_SIGCATCH))  # twice as fast as reading "status"
+
+
+def command(pid: int) -> list[str]:
+    """Return a process's command line, which the process can falsify, or [] if it has exited."""
+    with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:
+        return file.read(4096).rstrip(b"\0").decode(errors="backslashreplace").split("\0")
+    return []
 
 
 def open_fdinfo(tid: int, number: int) -> int:
@@ -60,9 +103,8 @@ def blocked_syscall(tid: int) -> BlockedSyscall | None:
         return None
     if len(fields) < 7 or not fields[0].isdigit():
         return None
-    start = status.index(b"\nvoluntary_ctxt_switches:") + 25
-    arguments = tuple(int(field, 16) for field in fields[1:7])
-    return BlockedSyscall(int(fields[0]), arguments, int(status[start : status.index(b"\n", start)]))
+    waits = status.partition(b"\nvoluntary_ctxt_switches:")[2].split()[0]
+    return BlockedSyscall(int(fields[0]), tuple(int(field, 16) for field in fields[1:7]), int(waits))
 
 
 def sockets(tid: int) -> dict[int, int]:
@@ -95,11 +137,9 @@ def descriptors_below(process: int | str, directory: str) -> list[int]:
     """Return the numbers of a process's descriptors for files in this directory."""
     numbers = []
     for name in os.listdir(f"/proc/{process}/fd"):
-        try:
+        with suppress(OSError):  # the descriptor that listdir itself used is closed by now
             if os.path.dirname(os.readlink(f"/proc/{process}/fd/{name}")) == directory:
                 numbers.append(int(name))
-        except OSError:
-            continue  # the descriptor that listdir itself used
     return numbers
 
 

@@ -39,14 +39,8 @@ _view = memoryview(_buffer).cast("B")
 _readv = ctypes.CDLL(None).process_vm_readv
 _writev = ctypes.CDLL(None).process_vm_writev
 for _function in (_readv, _writev):
-    _function.argtypes = (
-        ctypes.c_int,
-        ctypes.c_void_p,
-        ctypes.c_ulong,
-        ctypes.c_void_p,
-        ctypes.c_ulong,
-        ctypes.c_ulong,
-    )
+    # pid, local vectors and their count, remote vectors and their count, flags
+    _function.argtypes = (ctypes.c_int, *(ctypes.c_void_p, ctypes.c_ulong) * 2, ctypes.c_ulong)
     _function.restype = ctypes.c_ssize_t
 
 
@@ -68,8 +62,7 @@ def write(
     """Write `data` at `address` and `data2` at `address2`, at most 4096 bytes in all, if the trapped call still waits.
 
     Raises OSError with EFAULT for bad memory, or with ENOENT if the call is gone, because its thread may then have
-    reused the memory. The check and the write cannot be atomic (seccomp_unotify(2)), so they are as close together as
-    possible.
+    reused the memory. The check and the write cannot be atomic (seccomp_unotify(2)), so nothing is done between them.
     """
     length = _prepare_write(address, data, address2, data2)
     writev, local, remotes = _writev, _local_p, _remotes_p

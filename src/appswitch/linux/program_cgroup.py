@@ -17,6 +17,7 @@ from contextlib import contextmanager, suppress
 from appswitch.linux import control_groups, procfs
 
 _PREFIX = "appswitch-net-"
+#: Captures the group's path, the namespace's inode and the virtual IP in /proc/PID/cgroup.
 _MEMBERSHIP_LINE = re.compile(rf"^0::(.*?/{_PREFIX}(\d+)-([^/\n]*))(/|$)".encode(), re.MULTILINE)
 _RETRIES, _RETRY_DELAY = 5, 0.05
 
@@ -36,9 +37,7 @@ def namespace_of(pid: int, host: int | None = None) -> int:
 
 
 def of_group(pid: int) -> int:
-    """Return the namespace inode in the name of a process's group, without checking its owner, or 0 if there is
-    none.
-    """
+    """Return the namespace inode in the name of a process's group, or 0. The group's owner is not checked."""
     match = _match_membership(pid)
     return int(match[2]) if match else 0
 

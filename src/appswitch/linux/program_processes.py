@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import signal
 from collections import defaultdict
-from collections.abc import Collection
+from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import procfs
+from appswitch.linux.procfs import STAT_CPU_TIMES, STAT_FLAGS, STAT_PARENT, STAT_SIGIGNORE, STAT_START_TIME
 from appswitch.linux.program_cgroup import namespace_of
 
 _PF_FORKNOEXEC = 0x40
@@ -55,6 +56,18 @@ def select(processes: list[ProcessInfo], namespaces: Collection[int], known: Col
     return selected
 
 
+def socket_owners(inodes: Iterable[int]) -> dict[int, list[int]]:
+    """Return the sorted pids that have each of these sockets open, by inode. Only programs' processes are searched."""
+    pids: dict[int, list[int]] = {inode: [] for inode in inodes}
+    host_namespace = procfs.network_namespace(os.getpid())
+    for pid in sorted(procfs.processes()) if pids else ():
+        if namespace_of(pid, host_namespace) not in (0, host_namespace):
+            with suppress(OSError):  # it has exited, or cannot be inspected
+                for inode in pids.keys() & procfs.sockets(pid).values():
+                    pids[inode].append(pid)
+    return pids
+
+
 def terminate(process: ProcessInfo, uid: int, signal_number: int = signal.SIGTERM) -> bool:
     """Send a signal, then SIGCONT in case the process is stopped. Return whether the signal was sent.
 
@@ -77,8 +90,8 @@ def terminate(process: ProcessInfo, uid: int, signal_number: int = signal.SIGTER
 
 def cpu_ticks(pid: int) -> int:
     """Return the CPU time of a process and its reaped children in clock ticks, or 0 if it has exited."""
-    with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-        return sum(map(int, file.read().rpartition(b")")[2].split()[11:15]))
+    with suppress(OSError):
+        return sum(procfs.stat_numbers(pid, *STAT_CPU_TIMES))
     return 0
 
 
@@ -93,9 +106,9 @@ def find(pid: int) -> ProcessInfo | None:
     """Return a snapshot of the process, or None if it has exited or cannot be inspected."""
     for thread in procfs.threads(pid):
         if namespace := namespace_of(thread):
-            with suppress(OSError), open(f"/proc/{pid}/stat", "rb") as file:
-                fields = file.read().rpartition(b")")[2].split()
-                parent, flags, started, ignored = (int(fields[number - 3]) for number in (4, 9, 22, 33))
+            with suppress(OSError):
+                fields = STAT_PARENT, STAT_FLAGS, STAT_START_TIME, STAT_SIGIGNORE
+                parent, flags, started, ignored = procfs.stat_numbers(pid, *fields)
                 ignores = bool(ignored & 1 << signal.SIGTERM - 1)
                 return ProcessInfo(pid, started, parent, thread, namespace, bool(flags & _PF_FORKNOEXEC), ignores)
     return None

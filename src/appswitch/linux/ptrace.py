@@ -1,12 +1,12 @@
-"""Wraps ptrace(2): the requests that a tracer needs, and a way to make a thread restart its system call
-transparently.
-"""
+"""Wraps ptrace(2): the requests of a tracer, and a way to make a thread restart its system call transparently."""
 
 from __future__ import annotations
 
 import ctypes
 import os
 import signal
+
+from appswitch.linux.libc import last_error
 
 CONT, DETACH, SYSCALL = 7, 17, 24
 GETSIGINFO, GETREGSET, SETREGSET, SEIZE, INTERRUPT, LISTEN = 0x4202, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
@@ -30,8 +30,7 @@ _mask = ctypes.c_uint64()
 def request(operation: int, tid: int, address: int = 0, data: int = 0) -> None:
     """Make a ptrace request. Raises OSError, which is ProcessLookupError if the thread was killed."""
     if _ptrace(operation, tid, address, data) < 0:
-        code = ctypes.get_errno()
-        raise OSError(code, os.strerror(code))
+        raise last_error()
 
 
 def signal_mask(tid: int) -> int:
@@ -49,14 +48,12 @@ def seccomp_data(tid: int) -> int | None:
     """Return the data of the seccomp verdict for a thread stopped by SIGSYS, or None if no filter sent the signal."""
     info = (ctypes.c_int * 32)()
     request(GETSIGINFO, tid, 0, ctypes.addressof(info))
-    _, data, code = info[:3]
+    _, data, code = info[:3]  # si_signo, si_errno, si_code
     return data if code == _SYS_SECCOMP else None
 
 
 def interrupt(tid: int) -> bool:
-    """Interrupt a thread's blocking call. If this returns True, call `release`. False means exited or already
-    traced.
-    """
+    """Interrupt a thread's blocking call; `release` must follow. Return False if it has exited or is already traced."""
     return bool(_ptrace(SEIZE, tid, None, None) >= 0 and _ptrace(INTERRUPT, tid, None, None) >= 0)
 
 

@@ -1,9 +1,9 @@
 """Policy routing rules (ip-rule(8)) that send some UDP for a namespace's own addresses out through its device.
 
-The relay then sees those datagrams like any others. The kernel evaluates rules in order of preference, and the first
-normally looks up the local table, so that rule is moved behind ours while we have any. `TABLE` routes each address to
-the device. The program's own process fills it (`routes`), and any process with a NETLINK_ROUTE socket in the namespace
-can change the rules later (`Rules`).
+The relay, which forwards programs' datagrams, then sees those like any others. The kernel evaluates rules in order of
+preference, and the first normally looks up the local table, so that rule is moved behind ours while we have any.
+`TABLE` routes each address to the device. The program's own process fills it (`routes`), and any process with a
+NETLINK_ROUTE socket in the namespace can change the rules later (`Rules`).
 """
 
 import errno
@@ -14,10 +14,11 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import netlink_frames as frames
-from appswitch.linux.netlink import Message
+from appswitch.linux.netlink import RTMSG, Message, family_of
 from appswitch.linux.netlink_frames import ACK, CREATE, attribute
 
 TABLE = 77
+#: The preferences of our rules, and of the local table's rule: normally, and while it is behind ours.
 _PREFERENCE, _LOCAL_FIRST, _LOCAL_LATER = 50, 0, 100
 _RTM_NEWROUTE, _RTM_NEWRULE, _RTM_DELRULE = 24, 32, 33
 _FRA_DST, _FRA_IIFNAME, _FRA_PRIORITY, _FRA_IP_PROTO, _FRA_DPORT_RANGE = 1, 3, 6, 22, 24
@@ -47,10 +48,10 @@ def routes(index: int, addresses: Iterable[str]) -> list[Message]:
     """Return the requests that fill `TABLE`: each address is routed through the device, with itself as the source."""
     messages = []
     for address in addresses:
-        family = socket.AF_INET6 if ":" in address else socket.AF_INET
+        family = family_of(address)
         packed = socket.inet_pton(family, address)
         scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0
-        body = struct.pack("=BBBBBBBBI", family, len(packed) * 8, 0, 0, TABLE, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
+        body = RTMSG.pack(family, len(packed) * 8, 0, 0, TABLE, _RTPROT_BOOT, scope, _RTN_UNICAST, 0)
         body += attribute(_RTA_DST, packed) + attribute(_RTA_OIF, struct.pack("=I", index))
         messages.append((_RTM_NEWROUTE, CREATE, body + attribute(_RTA_PREFSRC, packed)))
     return messages
@@ -59,7 +60,7 @@ def routes(index: int, addresses: Iterable[str]) -> list[Message]:
 def _message(
     family: int, preference: int, table: int, selectors: bytes = b"", prefix_length: int = 0, *, delete: bool = False
 ) -> Message:
-    body = struct.pack("=BBBBBBBBI", family, prefix_length, 0, 0, table, 0, 0, _FR_ACT_TO_TBL, 0)
+    body = RTMSG.pack(family, prefix_length, 0, 0, table, 0, 0, _FR_ACT_TO_TBL, 0)
     body += attribute(_FRA_PRIORITY, struct.pack("=I", preference)) + selectors
     return (_RTM_DELRULE, ACK, body) if delete else (_RTM_NEWRULE, CREATE, body)
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from appswitch.linux import features
 from appswitch.linux.arch import NR
-from appswitch.linux.libc import libc
+from appswitch.linux.libc import last_error, libc
 
 _SET_MODE_FILTER = 1
 FLAG_NEW_LISTENER = 8
@@ -71,17 +71,14 @@ def install(program: bytes, *, listener: bool = True) -> int:
     if features.left_out(features.NOTIFY):
         raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
     request = _SockFprog(len(program) // 8, program)
-    for attempt in (0, 1):
-        fd = libc.syscall(NR.seccomp, _SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request))
-        if fd >= 0:
-            return int(fd)
-        error = ctypes.get_errno()
-        if error == errno.EBUSY:
-            raise AlreadyFiltered
-        if error != errno.EACCES or attempt:
-            raise OSError(error, os.strerror(error))
+    arguments = NR.seccomp, _SET_MODE_FILTER, FLAG_NEW_LISTENER if listener else 0, ctypes.byref(request)
+    fd: int = libc.syscall(*arguments)
+    if fd < 0 and ctypes.get_errno() == errno.EACCES:
         libc.prctl(_PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
-    raise AssertionError
+        fd = libc.syscall(*arguments)
+    if fd < 0:
+        raise AlreadyFiltered if ctypes.get_errno() == errno.EBUSY else last_error()
+    return fd
 
 
 def prefer_sync_wake_up(listener: int) -> bool:
@@ -151,7 +148,8 @@ def _send(listener: int, call_id: int, value: int, error: int, flags: int) -> bo
 
 def replace_fd(listener: int, call_id: int, source: int, target: int, cloexec: bool) -> None:
     """Install our descriptor `source` as the caller's descriptor `target`. The call must still be answered."""
-    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SETFD, source, target, _cloexec(cloexec))
+    flags = os.O_CLOEXEC if cloexec else 0
+    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SETFD, source, target, flags)
     fcntl.ioctl(listener, _ADDFD, _addfd_request)
 
 
@@ -160,13 +158,8 @@ def hand_over(listener: int, call_id: int, source: int, cloexec: bool) -> int:
 
     Raises OSError: ENOENT or ESRCH if the call is gone and nothing was installed, or EMFILE at the caller's limit. A
     signal must not interrupt this, or the kernel answers the call with 0 and installs nothing. A separate ADDFD and
-    SEND would leak the descriptor when a signal races with the answer: SEND succeeds, but the caller never gets the
-    result.
+    SEND would leak the descriptor if a signal races with the answer: SEND succeeds, but the caller never gets it.
     """
-    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SEND, source, 0, _cloexec(cloexec))
+    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SEND, source, 0, os.O_CLOEXEC if cloexec else 0)
     number: int = fcntl.ioctl(listener, _ADDFD, _addfd_request)
     return number
-
-
-def _cloexec(wanted: bool) -> int:
-    return os.O_CLOEXEC if wanted else 0

@@ -1,4 +1,4 @@
-"""Lists Unix and TCP sockets with sock_diag(7). Sockets are identified by their SO_COOKIE.
+"""Lists Unix, TCP and UDP sockets with sock_diag(7). Sockets are identified by their SO_COOKIE.
 
 The parameter `netlink` is a socket from `open_socket`, and selects the network namespace.
 """
@@ -9,6 +9,7 @@ import errno
 import os
 import socket
 import struct
+from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import netlink_frames as frames
@@ -17,6 +18,7 @@ _NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
 _V4_MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 _MAX_ATTEMPTS = 5
+#: Sets of states are masks of 1 << TCP_*.
 _ALL_STATES = 0xFFFFFFFF
 LISTEN = 1 << 10
 _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT = 1 << 2, 1 << 6, 1 << 8
@@ -27,12 +29,16 @@ _SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
 _NESTED, _REQUEST_STORAGES, _REQUEST_MAP = 0x8000, 2, 1
 #: INET_DIAG_SK_BPF_STORAGES, SK_DIAG_BPF_STORAGE, SK_DIAG_BPF_STORAGE_MAP_VALUE
 _PATH_TO_VALUE = (20, 1, 3)
-_INET_ANSWER_SIZE = 72
 
-_UNIX_REQUEST = struct.Struct("=BBHIII8s")
-_UNIX_ANSWER = struct.Struct("=BBBBI8s")
-_QUEUE = struct.Struct("=20xI")  # the first attribute of a reply
-_INET_REQUEST = struct.Struct("=BBBBI48s")
+_UNIX_REQUEST = struct.Struct("=BBHIII8s")  # unix_diag_req: family, protocol, padding, states, inode, show, cookie
+_INET_REQUEST = struct.Struct("=BBBBI48s")  # inet_diag_req_v2: family, protocol, extensions, padding, states, socket ID
+_ANY_COOKIE = b"\xff" * 8
+#: Fields of struct unix_diag_msg. The queue's length is in its first attribute.
+_UNIX_INODE, _UNIX_COOKIE, _UNIX_QUEUE = slice(4, 8), slice(8, 16), slice(20, 24)
+#: Fields of struct inet_diag_msg, which starts with the family and the state. The inode is 0 without an owner.
+_PORT, _PEER_PORT, _PEER_ADDRESS, _INTERFACE = slice(4, 6), slice(6, 8), slice(24, 40), slice(40, 44)
+_COOKIE, _UNREAD, _UID, _INODE = slice(44, 52), slice(56, 60), slice(64, 68), slice(68, 72)
+_UNIX_ANSWER_SIZE, _INET_ANSWER_SIZE = 16, 72
 
 
 def open_socket() -> socket.socket:
@@ -41,27 +47,34 @@ def open_socket() -> socket.socket:
 
 
 def unix_cookies(netlink: socket.socket, states: int = _ALL_STATES) -> set[int]:
-    """Return the cookies of all Unix sockets in these states (a mask of 1 << TCP_*)."""
-    request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, states, 0, 0, b"\xff" * 8)
-    return {_cookie(body, 8) for body in _dump(netlink, request)}
+    return {_number(body, _UNIX_COOKIE) for body in _unix_sockets(netlink, states)}
 
 
 def unix_listeners(netlink: socket.socket) -> dict[int, bool]:
     """Map the cookie of each listening Unix socket to whether it accepts connections, which shutdown(2) stops."""
-    request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, LISTEN, 0, 0, b"\xff" * 8)
-    return {_cookie(body, 8): not _is_shut_down(body) for body in _dump(netlink, request)}
+    return {_number(body, _UNIX_COOKIE): not _is_shut_down(body) for body in _unix_sockets(netlink, LISTEN)}
+
+
+def unix_listener_inodes(netlink: socket.socket) -> dict[int, int]:
+    """Return the inodes of the listening Unix sockets, by cookie."""
+    return {_number(body, _UNIX_COOKIE): _number(body, _UNIX_INODE) for body in _unix_sockets(netlink, LISTEN)}
 
 
 def unix_queues(netlink: socket.socket) -> dict[int, int]:
     """Return the length of each Unix listener's accept queue by cookie, omitting empty queues."""
-    request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, LISTEN, 0, _SHOW_QUEUE, b"\xff" * 8)
-    lengths = ((body, _QUEUE.unpack_from(body)[0]) for body in _dump(netlink, request))
-    return {_cookie(body, 8): length for body, length in lengths if length}
+    bodies = _unix_sockets(netlink, LISTEN, _SHOW_QUEUE)
+    return {_number(body, _UNIX_COOKIE): length for body in bodies if (length := _number(body, _UNIX_QUEUE))}
 
 
 def _is_shut_down(body: bytes) -> bool:
     """Return whether a unix_diag_msg reports a shutdown for reading."""
-    return bool(frames.attributes(body, _UNIX_ANSWER.size).get(_DIAG_SHUTDOWN, b"\0")[0] & _RECEIVE_SHUT)
+    return bool(frames.attributes(body, _UNIX_ANSWER_SIZE).get(_DIAG_SHUTDOWN, b"\0")[0] & _RECEIVE_SHUT)
+
+
+def udp_inodes(netlink: socket.socket) -> dict[int, int]:
+    """Return the inodes of the UDP sockets, by cookie."""
+    bodies = _inet_sockets(netlink, socket.IPPROTO_UDP, _ALL_STATES)
+    return {_number(body, _COOKIE): _number(body, _INODE) for body in bodies}
 
 
 def tcp_cookies(netlink: socket.socket, states: int = _ALL_STATES) -> set[int]:
@@ -69,12 +82,12 @@ def tcp_cookies(netlink: socket.socket, states: int = _ALL_STATES) -> set[int]:
 
     Closed sockets are omitted, because they linger for a minute or more, mostly in TIME_WAIT.
     """
-    return {_cookie(body, 44) for body in _tcp_sockets(netlink, states)}
+    return {_number(body, _COOKIE) for body in _open_tcp_sockets(netlink, states)}
 
 
 def tcp_peers(netlink: socket.socket) -> dict[int, tuple[bytes, int]]:
     """Return the peer's address (as IPv6) and port of each TCP socket that is not listening, by cookie."""
-    return {_cookie(body, 44): _peer(body) for body in _tcp_sockets(netlink, _ALL_STATES & ~LISTEN)}
+    return {_number(body, _COOKIE): _peer(body) for body in _open_tcp_sockets(netlink, _ALL_STATES & ~LISTEN)}
 
 
 def tcp_connecting(netlink: socket.socket) -> set[int]:
@@ -84,43 +97,44 @@ def tcp_connecting(netlink: socket.socket) -> set[int]:
 
 def tcp_connecting_to(netlink: socket.socket, address: bytes) -> dict[int, int]:
     """Return the inodes of the sockets in SYN_SENT to this address (as IPv6), by cookie."""
-    bodies = (body for body in _tcp_sockets(netlink, _SYN_SENT) if _peer(body)[0] == address)
-    return {_cookie(body, 44): struct.unpack_from("=I", body, 68)[0] for body in bodies}
+    bodies = _open_tcp_sockets(netlink, _SYN_SENT)
+    return {_number(body, _COOKIE): _number(body, _INODE) for body in bodies if _peer(body)[0] == address}
 
 
 def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, tuple[bytes, int]]]:
     """Map the inode of each open TCP connection to its cookie and its peer's address (as IPv6) and port."""
-    bodies = _tcp_sockets(netlink, _ALL_STATES & ~LISTEN)
-    return {struct.unpack_from("=I", body, 68)[0]: (_cookie(body, 44), _peer(body)) for body in bodies}
+    bodies = _open_tcp_sockets(netlink, _ALL_STATES & ~LISTEN)
+    return {_number(body, _INODE): (_number(body, _COOKIE), _peer(body)) for body in bodies}
 
 
 def _peer(body: bytes) -> tuple[bytes, int]:
-    return _V4_MAPPED_PREFIX + body[24:28] if body[0] == socket.AF_INET else body[24:40], int.from_bytes(body[6:8])
+    address = body[_PEER_ADDRESS]
+    return _V4_MAPPED_PREFIX + address[:4] if body[0] == socket.AF_INET else address, int.from_bytes(body[_PEER_PORT])
 
 
 def tcp_ports_listening(netlink: socket.socket) -> set[int]:
     """Return the ports of the TCP listeners that are not bound to a device."""
-    return {int.from_bytes(body[4:6]) for body in _tcp_sockets(netlink, LISTEN) if not any(body[40:44])}
+    return {int.from_bytes(body[_PORT]) for body in _open_tcp_sockets(netlink, LISTEN) if not any(body[_INTERFACE])}
 
 
 def tcp_ports_connected(netlink: socket.socket) -> set[int]:
     """Return the local ports of connections that this side has not closed, even in a handshake or an accept queue."""
-    return {int.from_bytes(body[4:6]) for body in _tcp_sockets(netlink, _UNFINISHED, unowned=True)}
+    return {int.from_bytes(body[_PORT]) for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _UNFINISHED)}
 
 
 def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
     """Return the uid of the socket with exactly these endpoints (addresses as IPv6) in this namespace, or None."""
-    v4 = local[0].startswith(_V4_MAPPED_PREFIX)
-    ends = b"".join((address[12:] + bytes(12) if v4 else address) for address, _ in (local, peer))
-    name = struct.pack("!HH", local[1], peer[1]) + ends + bytes(4) + b"\xff" * 8
-    request = _INET_REQUEST.pack(socket.AF_INET if v4 else socket.AF_INET6, socket.IPPROTO_TCP, 0, 0, _ALL_STATES, name)
+    family = socket.AF_INET if local[0].startswith(_V4_MAPPED_PREFIX) else socket.AF_INET6
+    addresses = (address[12:] if family == socket.AF_INET else address for address, _ in (local, peer))
+    socket_id = struct.pack("!HH16s16s4x8s", local[1], peer[1], *addresses, _ANY_COOKIE)
+    request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _ALL_STATES, socket_id)
     with open_socket() as netlink:
         netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.REQUEST, request, 1))
         kind, _, body = next(frames.messages(netlink.recv(1 << 12, socket.MSG_DONTWAIT)))
     # If there is no such connection, the kernel returns a listener on that port. A closed socket has no inode.
-    if kind != _SOCK_DIAG_BY_FAMILY or _peer(body) != peer or not any(body[68:72]):
+    if kind != _SOCK_DIAG_BY_FAMILY or _peer(body) != peer or not any(body[_INODE]):
         return None
-    return int(struct.unpack_from("=I", body, 64)[0])
+    return _number(body, _UID)
 
 
 class SocketWithStorage(NamedTuple):
@@ -136,37 +150,41 @@ class SocketWithStorage(NamedTuple):
 
 def tcp_storage(netlink: socket.socket, storage: int) -> list[SocketWithStorage]:
     """Return the sockets that have a value in the BPF map with the descriptor `storage`. This needs root."""
-    storage_request = frames.attribute(
-        _REQUEST_STORAGES | _NESTED, frames.attribute(_REQUEST_MAP, struct.pack("=I", storage))
-    )
+    map_request = frames.attribute(_REQUEST_MAP, struct.pack("=I", storage))
+    storage_request = frames.attribute(_REQUEST_STORAGES | _NESTED, map_request)
     sockets = []
-    for body in _tcp_sockets(netlink, _ALL_STATES, unowned=True, attributes=storage_request):
+    for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _ALL_STATES & ~_TIME_WAIT, storage_request):
         value = body[_INET_ANSWER_SIZE:]
         for kind in _PATH_TO_VALUE:
             inside = frames.attributes(value, 0)
             value = inside.get(kind) or inside.get(kind | _NESTED, b"")
         if value:
-            inode, unfinished = int.from_bytes(body[68:72], "little"), bool(1 << body[1] & _UNFINISHED)
-            unread = int.from_bytes(body[56:60], "little") - (1 << body[1] == _CLOSE_WAIT)  # a FIN counts as a byte
-            sockets.append(SocketWithStorage(_cookie(body, 44), body[0], inode, unfinished, unread > 0, value))
+            family, state, cookie, inode = body[0], 1 << body[1], _number(body, _COOKIE), _number(body, _INODE)
+            unread = _number(body, _UNREAD) - (state == _CLOSE_WAIT)  # a FIN counts as a byte
+            sockets.append(SocketWithStorage(cookie, family, inode, bool(state & _UNFINISHED), unread > 0, value))
     return sockets
 
 
-def _tcp_sockets(netlink: socket.socket, states: int, *, unowned: bool = False, attributes: bytes = b"") -> list[bytes]:
-    """Return an inet_diag_msg for each TCP socket in these states. `unowned` includes those that no process has
-    open.
-    """
+def _unix_sockets(netlink: socket.socket, states: int, show: int = 0) -> list[bytes]:
+    return _dump(netlink, _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, states, 0, show, _ANY_COOKIE))
+
+
+def _open_tcp_sockets(netlink: socket.socket, states: int) -> list[bytes]:
+    """Return an inet_diag_msg for each TCP socket in these states that some process has open."""
+    return [body for body in _inet_sockets(netlink, socket.IPPROTO_TCP, states & ~_TIME_WAIT) if any(body[_INODE])]
+
+
+def _inet_sockets(netlink: socket.socket, protocol: int, states: int, attributes: bytes = b"") -> list[bytes]:
     bodies = []
     for family in (socket.AF_INET, socket.AF_INET6):
-        request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, states & ~_TIME_WAIT, bytes(40) + b"\xff" * 8)
-        # In struct inet_diag_msg, the cookie is at offset 44 and the inode at 68. The inode is 0 without an owner.
-        bodies += [body for body in _dump(netlink, request + attributes) if unowned or any(body[68:72])]
+        request = _INET_REQUEST.pack(family, protocol, 0, 0, states, bytes(40) + _ANY_COOKIE)
+        bodies += _dump(netlink, request + attributes)
     return bodies
 
 
-def _cookie(body: bytes, offset: int) -> int:
-    low, high = struct.unpack_from("=II", body, offset)
-    return int(low | high << 32)
+def _number(body: bytes, field: slice) -> int:
+    """Return a field that is in host byte order, which is little-endian on all supported machines."""
+    return int.from_bytes(body[field], "little")
 
 
 def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:
@@ -176,7 +194,9 @@ def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:
     """
     for _ in range(_MAX_ATTEMPTS):
         request_id = int.from_bytes(os.urandom(4))
-        _drain(netlink)  # discard leftovers, which also completes another process's dump
+        with suppress(OSError):  # discard leftovers, which also completes another process's dump
+            while netlink.recv(1 << 16, socket.MSG_DONTWAIT):
+                pass
         netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.DUMP, request, request_id))
         answer = _read_reply(netlink, request_id)
         if answer is not None:
@@ -201,11 +221,3 @@ def _read_reply(netlink: socket.socket, request_id: int) -> list[bytes] | None:
             if kind in (frames.DONE, frames.ERROR):  # an error means that the kernel lacks this kind of socket
                 return bodies
             bodies.append(body)
-
-
-def _drain(netlink: socket.socket) -> None:
-    try:
-        while netlink.recv(1 << 16, socket.MSG_DONTWAIT):
-            pass
-    except OSError:
-        pass

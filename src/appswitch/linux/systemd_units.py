@@ -10,6 +10,8 @@ import os
 from collections.abc import Iterable, Sequence
 from contextlib import suppress
 
+from appswitch.linux.procfs import read_text
+
 #: The directories of unit files, in order of precedence.
 _SEARCH_PATH = (
     "/etc/systemd/system.control",
@@ -34,12 +36,12 @@ Settings = dict[str, list[str]]
 
 def of_process(pid: int) -> dict[str, Settings]:
     """Return the settings of a process's slices and unit by name, outermost first. It is empty without systemd."""
-    units = units_in(_read(f"/proc/{pid}/cgroup"))
+    units = units_in(read_text(f"/proc/{pid}/cgroup"))
     if not units:
         return {}
     search_path = [*os.environ.get("SYSTEMD_UNIT_PATH", "").split(":"), *_SEARCH_PATH]
     directories = list(filter(os.path.isdir, search_path))
-    return {unit: parse(map(_read, files_of(unit, directories))) for unit in ["-.slice", *units]}
+    return {unit: parse(map(read_text, files_of(unit, directories))) for unit in ["-.slice", *units]}
 
 
 def units_in(cgroups: str) -> list[str]:
@@ -85,11 +87,3 @@ def parse(texts: Iterable[str]) -> Settings:
             elif section in _SECTIONS and assigned:
                 settings.pop(key, None)
     return settings
-
-
-def _read(path: str) -> str:
-    try:
-        with open(path, encoding="utf-8", errors="replace") as file:
-            return file.read()
-    except OSError:
-        return ""

@@ -21,7 +21,7 @@ class Timers:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self.now = clock
-        #: A heap of (deadline, id), which the compiled core reads. Its first timer is never a cancelled one.
+        #: A heap of (deadline, id), which the worker's C code reads too. Its first timer is never a cancelled one.
         self._timers: Final[list[tuple[float, int]]] = []
         self._scheduled: dict[int, Callback] = {}
         self._timer_ids = itertools.count(1)

@@ -5,6 +5,7 @@ UDP has no listen() to trap, so the relay asks the kernel which ports are bound 
 
 from __future__ import annotations
 
+import errno
 import socket
 import struct
 from collections.abc import Callable, Iterator
@@ -84,34 +85,32 @@ class UdpDiag:
                 self.socket.setsockopt(_SOL_NETLINK, _ADD_MEMBERSHIP, group)
 
     def read_notifications(self) -> None:
-        """Read all pending notifications, and call `on_destroyed` if there were any."""
+        """Read all pending notifications, and call `on_destroyed` if there were any. Raises OSError."""
         notified = False
-        while True:
-            try:
-                self.socket.recv(4096, socket.MSG_DONTWAIT)
-            except BlockingIOError:
-                break
-            except OSError:
-                pass  # the notifications overflowed the buffer
+        while self._receive(4096) is not None:
             notified = True
         if notified:
             self.on_destroyed()
 
+    def _receive(self, size: int) -> bytes | None:
+        """Return the next datagram, None if there is none, or b"" if notifications overflowed the buffer."""
+        try:
+            return self.socket.recv(size, socket.MSG_DONTWAIT)
+        except BlockingIOError:
+            return None
+        except OSError as error:
+            if error.errno != errno.ENOBUFS:
+                raise
+            return b""
+
     def _query(self, flags: int, request: bytes) -> Iterator[tuple[int, bytes]]:
-        """Send a request and yield its replies, which are available immediately. Handle any notifications among
-        them.
-        """
+        """Send a request and yield its replies, which are available at once. Handle any notifications among them."""
         self.read_notifications()
         self._sequence = self._sequence % 0xFFFF + 1
         self.socket.send(frames.pack(_BY_FAMILY, flags, request, self._sequence))
-        while True:
-            try:
-                data = self.socket.recv(1 << 16, socket.MSG_DONTWAIT)
-            except BlockingIOError:
-                return
-            except OSError:
+        while (data := self._receive(1 << 16)) is not None:
+            if not data:
                 self.on_destroyed()
-                continue
             for kind, sequence, body in frames.messages(data):
                 if sequence != self._sequence:
                     self.on_destroyed()

@@ -42,9 +42,7 @@ def find(text: str) -> UserAccount:
 
 
 def become(user: UserAccount) -> None:
-    """Drop root permanently: set the supplementary groups, the group and the user. Raises OSError without
-    CAP_SETUID.
-    """
+    """Drop root permanently, and take this user's IDs and groups. Raises OSError without CAP_SETUID."""
     os.setgroups(user.groups)
     os.setresgid(user.gid, user.gid, user.gid)
     os.setresuid(user.uid, user.uid, user.uid)

@@ -1,8 +1,8 @@
 """Encodes the virtio-net header, which says what checksum and segmentation work is left for a packet's receiver.
 
 TUN devices (Documentation/networking/tuntap.rst) and packet sockets (packet(7), PACKET_VNET_HDR) use it as in Virtio
-1.2, 5.1.6, in native byte order. It avoids computing checksums that are never verified. A batch sent with UDP_SEGMENT
-(udp(7)) stays one packet up to the receiving socket, which gets it whole with UDP_GRO, or else segmented.
+1.2, 5.1.6, in native byte order. It avoids computing checksums that are never verified. A *batch* of datagrams sent
+with UDP_SEGMENT (udp(7)) stays one packet up to the receiving socket, which gets it whole with UDP_GRO, or segmented.
 """
 
 import struct
@@ -12,7 +12,7 @@ SIZE = 10
 MAX_SEGMENTS = 128
 """The maximum number of datagrams in a batch (UDP_MAX_SEGMENTS)."""
 
-_HEADER = struct.Struct("=BBHHHH")
+_HEADER = struct.Struct("=BBHHHH")  # flags, GSO type, size of all headers, segment size, checksum start and offset
 _NEEDS_CHECKSUM, _UDP_L4 = 1, 5
 _UDP_HEADER, _CHECKSUM_OFFSET = 8, 6
 
@@ -36,11 +36,10 @@ def pack(offload: Unfinished, link_size: int) -> bytes:
     start, segment = offload
     if not start:
         return bytes(SIZE)
+    udp_offset = link_size + start
     if not segment:
-        return _HEADER.pack(_NEEDS_CHECKSUM, 0, 0, 0, link_size + start, _CHECKSUM_OFFSET)
-    return _HEADER.pack(
-        _NEEDS_CHECKSUM, _UDP_L4, link_size + start + _UDP_HEADER, segment, link_size + start, _CHECKSUM_OFFSET
-    )
+        return _HEADER.pack(_NEEDS_CHECKSUM, 0, 0, 0, udp_offset, _CHECKSUM_OFFSET)
+    return _HEADER.pack(_NEEDS_CHECKSUM, _UDP_L4, udp_offset + _UDP_HEADER, segment, udp_offset, _CHECKSUM_OFFSET)
 
 
 def unpack(header: bytes, link_size: int) -> Unfinished:

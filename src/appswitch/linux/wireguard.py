@@ -30,8 +30,7 @@ _FALLBACK_METRIC = "65000"
 _SIOCGIFFLAGS, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8921, 0x1 | 0x40
 _NETLINK_NETFILTER, _NFT_GETTABLE, _NFTA_TABLE_NAME, _NFPROTO_IPV4 = 12, 10 << 8 | 1, 1, 2
 #: These rules keep the tunnel's range in the tunnel: Linux accepts packets for a local address on any interface, and
-#: other routes could lead elsewhere. A connect that began without the route has a wrong source, and must fail, not
-#: hang.
+#: other routes could lead elsewhere. A connect that began without the route has a wrong source, and must fail fast.
 _RULES = """
 table ip {name}
 delete table ip {name}
@@ -106,9 +105,8 @@ class WireGuardDevice:
             with socket.socket(type=socket.SOCK_DGRAM) as probe:
                 probe.connect((str(self._network[1]), 9))  # sends nothing
                 is_routed = probe.getsockname()[0] == address
-            is_up = (
-                _interface_ioctl(self.name, _SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING
-            )  # not if wireguard-go died
+            flags = _interface_ioctl(self.name, _SIOCGIFFLAGS, "H")
+            is_up = flags & _UP_AND_RUNNING == _UP_AND_RUNNING  # not if wireguard-go died
             return is_routed and is_up and mtu_of(self.name) == mtu and self._has_rules()
         except OSError:
             return False

@@ -1,4 +1,4 @@
-"""Detects from samples of a listener's accept queue whether its server is slow or has stalled. Pure."""
+"""Detects from samples of a listener's accept queue whether its server is slow or has stalled."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from typing import NamedTuple
 
 from appswitch.model.states import SLOW, STALLED, UP
 
-#: Seconds: between samples while connections wait, without an accept until STALLED, and for which SLOW persists.
-SAMPLE_INTERVAL, STALLED_AFTER, SLOW_FOR = 0.5, 3.0, 30.0
+#: Seconds between samples while connections wait.
+SAMPLE_INTERVAL = 0.5
+#: Seconds without an accept until a server is STALLED, and seconds for which SLOW persists.
+STALLED_AFTER, SLOW_FOR = 3.0, 30.0
 REASONS = {
     SLOW: f"connections wait in its queue for over {SAMPLE_INTERVAL:g} s",
     STALLED: f"connections wait, and it has accepted none for {STALLED_AFTER:g} s",

@@ -19,13 +19,9 @@ OWN_LINK = b"\xfe\x80" + bytes(13) + b"\1"
 def pack(text: str) -> bytes:
     """Convert an address from text to 16 bytes. Raises ValueError if it is neither IPv4 nor IPv6."""
     try:
-        return pack6(text) if ":" in text else MAPPED + inet_pton(AF_INET, text)
+        return inet_pton(AF_INET6, text) if ":" in text else MAPPED + inet_pton(AF_INET, text)
     except (OSError, UnicodeError):
         raise ValueError(f"{text!r} is not an IPv4 or IPv6 address") from None
-
-
-def pack6(text: str) -> bytes:
-    return inet_pton(AF_INET6, text)
 
 
 def unpack(address: bytes) -> str:
@@ -51,6 +47,11 @@ def is_loopback(address: bytes) -> bool:
 def is_link_local(address: bytes) -> bool:
     """Return whether this is an IPv4 link-local address (RFC 3927), which programs without a name or IP get."""
     return is_v4(address) and address[12:14] == b"\xa9\xfe"
+
+
+def is_link_local6(address: bytes) -> bool:
+    """Return whether this is in fe80::/10."""
+    return address[0] == 0xFE and address[1] & 0xC0 == 0x80
 
 
 def loopback_like(address: bytes) -> bytes:

@@ -1,4 +1,4 @@
-"""The requests of `appswitch drain`, `undrain` and `stop`: which programs they select, and who may make them. Pure.
+"""The requests of `appswitch drain`, `undrain` and `stop`: which programs they select, and who may make them.
 
 A drained program gets no new connections. `stop` drains it, waits for its open connections, and then signals it.
 """
@@ -46,12 +46,12 @@ class DrainRequest(NamedTuple):
         return is_named and (self.programs is None or number in self.programs)
 
     def mark(self, now: float) -> Mark | None:
-        """Return the state to impose on the programs, with its reason and deadline, or None to clear it."""
+        """Return the state to impose on the programs, with its reason and deadline (a `Mark`), or None to clear it."""
         if self.action == DRAIN:
             return Mark(DRAINING, "the host is drained" if self.is_for_host else "")
         if self.action == UNDRAIN:
             return None
-        return Mark(STOPPING, "", now + self.seconds, self.action == STOP, self.grace)
+        return Mark(STOPPING, until=now + self.seconds, signal=self.action == STOP, grace=self.grace)
 
 
 def permitted(request: DrainRequest, selected: Mapping[int, Identity], uid: int | None) -> list[int]:

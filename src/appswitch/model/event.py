@@ -1,4 +1,4 @@
-"""Builds the events that `appswitch events` lists. Pure.
+"""Builds the events that `appswitch events` lists.
 
 Each function compares an object before and after a change, where None means absent, and returns the resulting events.
 """
@@ -45,19 +45,15 @@ def of_program(number: int, before: _Record, after: _Record) -> list[Event]:
     if before and after:
         detail = f"program {number} has the tags: {', '.join(record['tags']) or 'none'}"
     else:
-        detail = (
-            f"program {number}, pid {record.get('pid')}: {shlex.join(record.get('argv', ()))[:_MAX_COMMAND_LENGTH]}"
-        )
+        command = shlex.join(record.get("argv", ()))[:_MAX_COMMAND_LENGTH]
+        detail = f"program {number}, pid {record.get('pid')}: {command}"
     label = app_tags.label(record.get("name"), app_tags.pairs(record.get("tags", ())))
     return [Event(PROGRAM, _action(before, after), label or record.get("vip", ""), detail)]
 
 
 def of_host(name: str, before: _Record, after: _Record) -> list[Event]:
     was_member, is_member = (record is not None and record["state"] not in _GONE_STATES for record in (before, after))
-    old, new = (
-        record and f"{record['state']}, at {record['address']}, version {record['version']}"
-        for record in (before, after)
-    )
+    old, new = (host and f"{host['state']}, at {host['address']}, version {host['version']}" for host in (before, after))
     if old == new or not (was_member or is_member):
         return []
     return [Event(HOST, _action(was_member, is_member), name, str(new or "forgotten"))]

@@ -1,6 +1,7 @@
-"""`--expose`: publishes a service's port at a port of this host, for clients outside AppSwitch. Pure.
+"""`--expose`: publishes a service's port at a port of this host, for clients outside AppSwitch.
 
-This module parses the option, detects conflicting ports, and selects the listeners that get the clients.
+This module parses the option, detects conflicting ports, and selects the listeners that get the clients. A `row` is a
+listener's entry in the service table.
 """
 
 from __future__ import annotations
@@ -64,7 +65,7 @@ class PublishedSocket(NamedTuple):
         if is_loopback(row.bound):
             address = pack(self.address)
             return is_loopback(address) and row.bound in (address, loopback_like(address))
-        return (row.dual and is_any(row.bound)) or is_v4(row.bound) == (":" not in self.address)
+        return row.accepts_family(v4=":" not in self.address)
 
     def select(self, rows: Iterable[Service]) -> list[Service]:
         """Return the listeners that get this socket's clients. One on loopback is its program's last resort."""
@@ -101,25 +102,16 @@ def parse(text: str) -> Exposure:
     if text.startswith("["):
         address, bracket, rest = text[1:].partition("]:")
         ports = rest.split(":") if bracket and ":" in address else []
-        if len(ports) != 2:
-            raise _syntax_error(text)
+    elif text.count(":") == 2 and not text.startswith(":"):
+        address, *ports = text.split(":")
     else:
-        *addresses, host_port, port = [text, text] if ":" not in text else text.split(":")
-        if len(addresses) > 1:
-            raise _syntax_error(text)
-        address, ports = "".join(addresses), [host_port, port]
-        if addresses and not address:
-            raise _syntax_error(text)
-    if any(whole(port, 1, 65535) is None for port in ports):
-        raise _syntax_error(text)
+        address, ports = "", text.split(":") if ":" in text else [text, text]
+    if len(ports) != 2 or any(whole(port, 1, 65535) is None for port in ports):
+        raise Refusal(
+            "--expose takes HOSTPORT:PORT, ADDRESS:HOSTPORT:PORT or one PORT for both, with ports from 1 to 65535, "
+            f"not {text[:80]!r}"
+        )
     try:
         return Exposure(unpack(pack(address)) if address else "", int(ports[0]), int(ports[1]))
     except ValueError as error:
         raise Refusal(f"--expose {text}: {error}; give one of this host's, or leave it out") from None
-
-
-def _syntax_error(text: str) -> Refusal:
-    return Refusal(
-        "--expose takes HOSTPORT:PORT, ADDRESS:HOSTPORT:PORT or one PORT for both, with ports from 1 to 65535, "
-        f"not {text[:80]!r}"
-    )

@@ -1,4 +1,4 @@
-"""The flow record, which `appswitch flows` lists: the outcome of one connect() or of one UDP conversation. Pure."""
+"""The flow record, which `appswitch flows` lists: the outcome of one connect() or of one UDP conversation."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ class Flow(NamedTuple):
         return self.port == 0 and self.verdict == FAILED and self.protocol == UDP and self.transport is None
 
     def decided(self, decision: Leave | Deny | Refuse) -> Flow:
-        """Return the flow with the verdict and reason of a decision that leads to no instance."""
+        """Return the flow with the verdict and reason of a routing decision to go outside, to deny or to refuse."""
         if isinstance(decision, Deny):
             return self.to_part(decision.service).denied(decision.rule)
         if isinstance(decision, Refuse):
@@ -99,15 +99,9 @@ def reached(program: int, reach: Reach, row: Service, transport: str) -> Flow:
     if row.transport == KERNEL_LISTENER and transport != KERNEL:
         transport = FALLBACK
     pairs = zip(reach.instances, reach.verdicts, strict=True)
-    verdict = next(
-        (candidate for instance, candidate in pairs if instance.instance == row.instance and instance.host == row.host),
-        None,
-    )
-    return (
-        to_instance(reach.client.label, row)
-        ._replace(program=program)
-        .with_verdict(verdict or reach.verdicts[0], transport)
-    )
+    matching = (verdict for other, verdict in pairs if other.instance == row.instance and other.host == row.host)
+    flow = to_instance(reach.client.label, row)._replace(program=program)
+    return flow.with_verdict(next(matching, reach.verdicts[0]), transport)
 
 
 def matches(pattern: str | None, *texts: object) -> bool:

@@ -1,4 +1,4 @@
-"""Health checks: parses `run --health`, formats and judges HTTP checks, and turns results into a state. Pure."""
+"""Health checks: parses `run --health`, formats and judges HTTP checks, and turns results into a state."""
 
 from __future__ import annotations
 

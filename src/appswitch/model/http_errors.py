@@ -1,4 +1,4 @@
-"""The HTTP error responses that the switch itself sends at a port of `--open` (http://NAME.localhost). Pure."""
+"""The HTTP error responses that the switch itself sends at a port of `--open` (http://NAME.localhost)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Finds the Host header in the first bytes of an HTTP/1 request (RFC 9112). Pure.
+"""Finds the Host header in the first bytes of an HTTP/1 request (RFC 9112).
 
 The result never depends on how the bytes were split: once there is one, more bytes do not change it.
 """

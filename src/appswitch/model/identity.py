@@ -1,4 +1,4 @@
-"""A program's identity (name, virtual IP, tags and user), and the validation of names, addresses and tags. Pure.
+"""A program's identity (name, virtual IP, tags and user), and the validation of names, addresses and tags.
 
 `virtual_ip.py` assigns the virtual IP.
 """
@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
 from appswitch.model import app_tags
-from appswitch.model.address import MAPPED, is_any, is_loopback, is_multicast, is_v4, pack, unpack
+from appswitch.model.address import MAPPED, is_any, is_link_local6, is_loopback, is_multicast, is_v4, pack, unpack
 
 DOMAIN = "appswitch"
 #: The unique local prefix (RFC 4193) under which a program with an IPv4 virtual IP appears to IPv6 peers.
@@ -85,7 +85,7 @@ class Claim:
     """A running program's claim to a name and a virtual IP, which other programs must respect.
 
     `derived` is True if the address was derived from the name, and `open` if any user may join the name. `stamp` orders
-    the claims of all hosts (model.claims). `host` is the member name of its host, or "" for this one.
+    the claims of all hosts (`virtual_ip.settle`). `host` is the member name of its host, or "" for this one.
     """
 
     name: str | None
@@ -128,7 +128,7 @@ def check_address(text: str) -> bytes:
         ) from None
     if is_any(address) or is_loopback(address) or is_multicast(address):
         raise Refusal(f"{text} cannot be a virtual IP: it is a loopback, multicast or wildcard address; choose another")
-    if address[0] == 0xFE and address[1] & 0xC0 == 0x80:
+    if is_link_local6(address):
         raise Refusal(f"{text} cannot be a virtual IP: link-local IPv6 addresses need an interface; choose another")
     if address.startswith(ULA):
         raise Refusal(f"{text} cannot be a virtual IP: it stands for {unpack(vip_behind(address))}; give that as --ip")

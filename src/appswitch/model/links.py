@@ -1,4 +1,4 @@
-"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program. Pure."""
+"""Parses `--link ALIAS=NAME`, which makes ALIAS resolve like NAME for one program."""
 
 from __future__ import annotations
 

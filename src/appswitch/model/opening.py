@@ -1,4 +1,4 @@
-"""`--open`: serves a program's port as http://NAME.localhost on the host's loopback. Pure.
+"""`--open`: serves a program's port as http://NAME.localhost on the host's loopback.
 
 This module parses the option, and selects the listener that gets a client. `http_host.py` finds the NAME in a request.
 """
@@ -67,11 +67,11 @@ def check(openings: Iterable[Opening]) -> tuple[Opening, ...]:
     return tuple(by_host_port.values())
 
 
-def nearest(rows: Iterable[Service], client: bytes) -> list[Service]:
+def best_listeners(rows: Iterable[Service], client: bytes) -> list[Service]:
     """Return each program's best listeners: those that the client would reach natively, else the other family's."""
 
     def rank(row: Service) -> tuple[bool, bool, int]:
-        return row.takes(loopback_like(client)), row.bound != row.vip, row.nearness
+        return row.accepts_address(loopback_like(client)), row.bound != row.vip, row.specificity
 
     ranked = [(rank(row), row) for row in rows]
     best = {row.program: value for value, row in sorted(ranked, key=lambda pair: pair[0])}
@@ -80,6 +80,6 @@ def nearest(rows: Iterable[Service], client: bytes) -> list[Service]:
 
 def visible_addresses(row: Service, client: bytes) -> tuple[bytes, bytes]:
     """Return the client's and the server's address as the server sees them, in a family that it accepts."""
-    if is_v4(client) != is_v4(row.bound) and not (row.dual and is_any(row.bound)):
+    if not row.accepts_family(v4=is_v4(client)):
         client = loopback_like(row.bound)
     return client, loopback_like(client) if is_any(row.bound) else row.bound

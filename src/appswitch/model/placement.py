@@ -1,4 +1,4 @@
-"""Chooses the worker process that will answer a new program's trapped calls. Pure.
+"""Chooses the worker process that will answer a new program's trapped calls.
 
 A worker and its programs take turns on one processor, so programs that call each other should have different workers.
 The choice is made before the program runs and is final, so it is a guess from what the other programs do now.
@@ -52,9 +52,7 @@ def mentioned_names(argv: Sequence[str]) -> set[str]:
 
 def choose(candidates: Mapping[int, Candidate]) -> int:
     """Return the best worker's index. Avoid, in this order: load, named peers, the likeliest server, many programs."""
-    weights = {
-        index: sum(resident.server_weight for resident in worker.residents) for index, worker in candidates.items()
-    }
+    weights = {index: sum(each.server_weight for each in worker.residents) for index, worker in candidates.items()}
     heaviest = max(weights.values())
 
     def cost(index: int) -> tuple[float, ...]:

@@ -1,4 +1,4 @@
-"""`--expose … --at`: decides which service gets each port of an ingress gateway. All hosts agree on this. Pure.
+"""`--expose … --at`: decides which service gets each port of an ingress gateway. All hosts agree on this.
 
 Of the publications that a gateway allows, the one with the earliest logical timestamp (`stamp`) holds the port.
 """
@@ -73,9 +73,7 @@ def parse(text: str) -> GatewayPort:
 def holders(gateway: Gateway, publications: Iterable[Publication]) -> dict[str, list[Publication]]:
     """Map the name of each of a gateway's ports to the publications that hold it, earliest first."""
     by_port: dict[str, list[Publication]] = {}
-    for publication in sorted(
-        publications, key=lambda publication: (publication.port.stamp, publication.host, publication.program)
-    ):
+    for publication in sorted(publications, key=lambda each: (each.port.stamp, each.host, each.program)):
         if publication.counts_at(gateway):
             sharing = by_port.setdefault(publication.port.name, [])
             if not sharing or publication.shares_with(sharing[0]):
@@ -100,7 +98,7 @@ def claim(wanted: Publication, gateways: Sequence[Gateway], others: Sequence[Pub
             f"--gateway-allow {wanted.uid}{f':{wanted.name}' if wanted.name else ''}"
         )
     # Until a gateway is up, its allowed users are unknown. Another user's claim must not block this one meanwhile.
-    chosen = chosen or [Gateway(name, True, [(0, "*"), (wanted.uid, "*")]) for name in wanted.at]
+    chosen = chosen or [Gateway(name, ingress=True, publishers=[(0, "*"), (wanted.uid, "*")]) for name in wanted.at]
     for gateway in filter(wanted.counts_at, chosen):
         if problem := refusal_reason(wanted, gateway, holders(gateway, others)):
             raise Refusal(
@@ -135,13 +133,10 @@ def instances(
     """
     owners = {(publication.name, publication.uid) for publication in held}
     programs = {(publication.host, publication.program) for publication in held}
-    return [
-        row
-        for row in rows
-        if (
-            (row.host or own_host, row.program) in programs
-            or ((row.name, row.uid) in owners and cannot_publish(row.host))
-        )
-        and not row.own_only
-        and ((row.dual and is_any(row.bound)) or is_v4(row.bound) == v4)
-    ]
+
+    def is_published(row: Service) -> bool:
+        if (row.host or own_host, row.program) in programs:
+            return True
+        return (row.name, row.uid) in owners and cannot_publish(row.host)
+
+    return [row for row in rows if is_published(row) and not row.own_only and row.accepts_family(v4=v4)]

@@ -89,13 +89,17 @@ class Service:
         """Whether only programs with its virtual IP can reach it: it is on loopback, or has no identity."""
         return self.alone or is_loopback(self.bound)
 
-    def takes(self, destination: bytes) -> bool:
+    def accepts_address(self, destination: bytes) -> bool:
         """Return whether a connection to this address would arrive at this listener, by the rules of bind(2)."""
         if not is_any(self.bound):
             return self.bound == destination
         return self.dual or is_v4(self.bound) == is_v4(destination)
 
+    def accepts_family(self, *, v4: bool) -> bool:
+        """Return whether IPv4 clients, or else IPv6 clients, can connect to this listener."""
+        return (self.dual and is_any(self.bound)) or is_v4(self.bound) == v4
+
     @property
-    def nearness(self) -> int:
+    def specificity(self) -> int:
         """The priority among a program's matching listeners, as in Linux: exact address 2, 0.0.0.0 1, and :: 0."""
         return 2 if not is_any(self.bound) else int(is_v4(self.bound))

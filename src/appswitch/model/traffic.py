@@ -1,4 +1,4 @@
-"""Totals of connections and refusals over a period of time, as the API and the web UI's map report them. Pure."""
+"""Totals of connections and refusals over a period of time, as the API and the web UI's map report them."""
 
 from __future__ import annotations
 
@@ -63,24 +63,11 @@ class TrafficLoad:
     def from_packed(cls, packed: object) -> TrafficLoad:
         """Parse the result of `packed`. Raises ValueError or TypeError if it is malformed."""
         match packed:
-            case [
-                int(connects),
-                float(connect_rate),
-                int(refusals),
-                float(refusal_rate),
-                int(open_count),
-                str() | None as reason,
-                list(setups),
-            ] if math.isfinite(connect_rate + refusal_rate):
-                return cls(
-                    connects,
-                    connect_rate,
-                    refusals,
-                    refusal_rate,
-                    open_count,
-                    reason,
-                    Counter({int(time): int(count) for time, count in setups}),
-                )
+            case [int(connects), float(connect_rate), int(refusals), float(refusal_rate), int(opened), reason, setups]:
+                is_valid = isinstance(reason, str | None) and isinstance(setups, list)
+                if is_valid and math.isfinite(connect_rate + refusal_rate):
+                    histogram = Counter({int(time): int(count) for time, count in setups})
+                    return cls(connects, connect_rate, refusals, refusal_rate, opened, reason, histogram)
         raise ValueError("the load is malformed")
 
     def quantile(self, share: float) -> int | None:

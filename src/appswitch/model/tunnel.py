@@ -1,4 +1,4 @@
-"""The addresses inside the WireGuard tunnel of a secure cluster, and what a source address there proves. Pure."""
+"""The addresses inside the WireGuard tunnel of a secure cluster, and what a source address there proves."""
 
 from __future__ import annotations
 

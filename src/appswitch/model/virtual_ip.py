@@ -1,4 +1,10 @@
-"""Allocates virtual IPs: derives an address from a name, and resolves conflicts with running programs. Pure."""
+"""Allocates virtual IPs: derives an address from a name, and resolves conflicts between programs and between hosts.
+
+A *claim* is a running program's use of a name and an address. Each host assigns addresses from the claims that it
+knows (`assign`). Two hosts that did not know of each other may thus give one address to different users, or to two
+names that hash to it. `settle` resolves that, with the same result on every host. A user ID is assumed to mean the same
+person on all hosts, as in NFS (RFC 5531, appendix A).
+"""
 
 from __future__ import annotations
 
@@ -6,6 +12,7 @@ import hashlib
 import ipaddress
 from collections.abc import Iterable, Mapping
 from fnmatch import fnmatchcase
+from typing import NamedTuple
 
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.identity import Claim, Identity, Refusal, Tags, link_local, quoted
@@ -81,11 +88,9 @@ def assign(
     else:
         assert name is not None
         attempt = 0
-        vip = derived_vip(name, network, attempt)
-        while any(claim.name != name for claim in live.get(vip, ())):
+        while any(claim.name != name for claim in live.get(derived_vip(name, network, attempt), ())):
             attempt += 1
-            vip = derived_vip(name, network, attempt)
-        derived = True
+        vip, derived = derived_vip(name, network, attempt), True
     claims = list(live.get(vip, ()))
     # A shared name opens only the address that it already has.
     open_to_all = is_shared(name, shared) and any(is_shared(claim.name, shared) for claim in claims)
@@ -101,3 +106,33 @@ def assign(
                     "the switch with --share for it"
                 )
     return Identity(name, vip, tags, uid, derived=derived)
+
+
+class Settlement(NamedTuple):
+    """`admitted` has the valid claims, earliest first. While those exist, `barred` programs are unreachable."""
+
+    admitted: list[Claim]
+    barred: list[Claim]
+
+
+def settle(claims: Iterable[Claim]) -> Settlement:
+    """Divide the claims to one virtual IP into admitted and barred ones. Every claim must name its host.
+
+    The earliest claim wins. A claim's `stamp` is a logical timestamp that exceeds all that its host knew (Lamport,
+    "Time, Clocks, and the Ordering of Events in a Distributed System", 1978). The host's name breaks ties.
+    """
+    admitted: list[Claim] = []
+    barred: list[Claim] = []
+    derived_name: str | None = None
+    ordered = sorted(claims, key=lambda claim: (claim.stamp, claim.host, claim.uid, claim.name or ""))
+    for claim in ordered:
+        # As when a program starts, root may join any address, and anybody may join a shared name.
+        foreign = claim.uid not in (ordered[0].uid, 0) and not claim.open
+        collides = claim.derived and derived_name not in (None, claim.name)
+        if foreign or collides:
+            barred.append(claim)
+            continue
+        if claim.derived:
+            derived_name = claim.name
+        admitted.append(claim)
+    return Settlement(admitted, barred)

@@ -27,7 +27,7 @@ from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import must_leave, undrained
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.relay import packets
@@ -288,7 +288,7 @@ class UdpRouter:
         assert identity is not None
         hop.flow.checked_version = self._table.version()
         pinned, destination = self.affinity.pinned(program, key), packets.table_form(packet.destination)
-        if pinned is None or where(identity, destination)[0] == identity.vip:
+        if pinned is None or vip_and_destination(identity, destination)[0] == identity.vip:
             return True
         rows, known = self._receivers(program, destination, *struct.unpack_from("!HH", packet.raw, packet.l4_offset))
         lookup = self._routes.lookup(program.caller, destination, packet.port, UDP, rows, known=known)
@@ -347,7 +347,7 @@ class UdpRouter:
         self._recorder.begin()
         source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         destination = packets.table_form(packet.destination)
-        vip, visible = where(identity, destination)
+        vip, visible = vip_and_destination(identity, destination)
         is_own_vip, real_port = self._loopback.is_own(program, vip), port
         if is_own_vip:
             others, known = self._by_vip.get(vip, ()), True
@@ -458,7 +458,7 @@ class UdpRouter:
         """
         identity = program.identity
         assert identity is not None
-        vip, visible = where(identity, destination)
+        vip, visible = vip_and_destination(identity, destination)
         source = packets.packed(visible if vip == identity.vip else identity.source_for(visible))
         local_rows = [
             other.row(port, visible)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from appswitch.linux import clock
 from appswitch.model.address import unpack
 from appswitch.model.flow import NO_OWNER, Flow, reached, refusal_reason
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, table_form
@@ -50,7 +50,7 @@ class ConversationRecorder:
             self._outcomes.add(self._flow(program, packet).denied("the policy of the server's host"))
         elif reason is Reason.PORT:
             assert program.identity is not None
-            rows, _ = self._table.lookup(where(program.identity, table_form(packet.destination))[0], packet.port, UDP)
+            rows, _ = self._table.lookup(vip_and_destination(program.identity, table_form(packet.destination))[0], packet.port, UDP)
             flow = self._flow(program, packet).to_part(rows[0].label if rows else None)
             self._outcomes.add(flow.refused(refusal_reason(rows)))
         else:
@@ -60,5 +60,5 @@ class ConversationRecorder:
         """Return the flow record for this packet, without an outcome."""
         identity, destination = program.identity, table_form(packet.destination)
         assert identity is not None
-        name = next(iter(self._table.names_of(where(identity, destination)[0]) or ()), None)
+        name = next(iter(self._table.names_of(vip_and_destination(identity, destination)[0]) or ()), None)
         return Flow(identity.label, program.id, name, unpack(destination), packet.port, UDP)

@@ -311,7 +311,7 @@ class Relay:
         """Deliver a packet to the program's namespace. Return False if it is too long for the device."""
         if program.fd >= 0:
             try:
-                if not offload.start or device.has_header(program.kind):
+                if not offload.start or device.has_vnet_header(program.kind):
                     device.write_packet(program.fd, program.kind, packet, offload)
                 else:
                     for segment in batches.segment(packet, offload):
@@ -366,6 +366,6 @@ def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
 
 def _parse_frame(kind: str, frame: bytes) -> packets.Packet | None:
     raw = frame[device.PREFIX_SIZE[kind] :]
-    if not device.has_header(kind):
+    if not device.has_vnet_header(kind):
         return packets.parse(raw)
     return packets.parse(raw, vnet.unpack(frame, device.LINK_HEADER_SIZE[kind]) if len(frame) > vnet.SIZE else FINISHED)

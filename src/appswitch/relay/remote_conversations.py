@@ -23,7 +23,7 @@ from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing import balance
 from appswitch.model.routing.affinity import FAILING
-from appswitch.model.routing.resolve import arrives
+from appswitch.model.routing.resolve import may_deliver
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import UDP, PeerEndpoint, Service, program_of
 from appswitch.relay import packets
@@ -296,7 +296,7 @@ class RemoteConversations:
             return Reason.HOST, ""  # loopback addresses never leave their host
         if is_v4(received.source) != is_v4(received.destination):
             return Reason.HOST, ""
-        if not arrives(row, received.source, received.destination, received.port, received.party):
+        if not may_deliver(row, received.source, received.destination, received.port, received.party):
             return Reason.HOST, ""
         local_address = program.local(received.destination)
         if not program.has_socket_for(packed(received.source), received.source_port, local_address, received.port):

@@ -14,7 +14,7 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.egress import Virtual
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Decision
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, Service
@@ -48,7 +48,7 @@ class Routes:
     ) -> tuple[Decision | Translate, Dependencies]:
         """Decide a TCP connect, ignoring listeners that fail `is_live`. `access` overrides the current policy."""
         table, client = self._table, caller.identity
-        vip, visible_address = where(client, address)
+        vip, visible_address = vip_and_destination(client, address)
         rows, vip_exists = table.lookup(vip, port, client=client)
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
             rows = table.sandboxes.visible(client, caller.container, rows, visible_address)
@@ -82,8 +82,8 @@ class Routes:
 
         If the result has a `target`, the sandbox with that address, the caller must fill in that sandbox's `rows`.
         """
-        if known or where(caller.identity, address)[0] == caller.identity.vip:
-            return Lookup(address, port, protocol, rows, known=True)
+        if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:
+            return Lookup(address, port, protocol, rows, is_vip=True)
         caller_sandbox = self._table.sandboxes.of(caller.container)
         target = self._table.sandboxes.at(address, caller_sandbox)
         gateways = self._gateways() if caller.egress == "gateway" else ()

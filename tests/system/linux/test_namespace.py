@@ -199,7 +199,7 @@ def prepare(case: Case, child: Inside, folder: str) -> None:
     if AS_ROOT:
         os.mkdir(folder + "/dev")
         child.call(_replace_tun, case.kind, folder + "/dev")
-    if not device.has_header(case.kind):
+    if not device.has_vnet_header(case.kind):
         child.call(features.leave_out, features.VNET)
     if case.user:
         child.call(_drop)
@@ -303,7 +303,7 @@ def next_frame(end: namespace_setup.ProgramNamespace) -> tuple[bytes, vnet.Unfin
     """The next packet, and what is left to be done for it."""
     assert select.select([end.device_fd], [], [], WAIT)[0], "nothing arrives"
     frame, kind = device.read_frame(end.device_fd), end.device_kind
-    left = vnet.unpack(frame, device.LINK_HEADER_SIZE[kind]) if device.has_header(kind) else vnet.FINISHED
+    left = vnet.unpack(frame, device.LINK_HEADER_SIZE[kind]) if device.has_vnet_header(kind) else vnet.FINISHED
     return frame[device.PREFIX_SIZE[kind] :], left
 
 
@@ -454,7 +454,7 @@ def test_segmented_sends_arrive_as_datagrams(case: Case, child: Inside, folder: 
     """UDP_SEGMENT (udp(7)): a kernel, not the relay, cuts a send into datagrams: the sender's, or the receiver's."""
     end = made(case, child, folder, V4)
     child.call(_segmented)
-    if device.has_header(case.kind):
+    if device.has_vnet_header(case.kind):
         packet, left = next_frame(end)
         assert (packet[28:], left) == (b"x" * 2500, vnet.Unfinished(20, 1000))
         return

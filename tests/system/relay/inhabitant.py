@@ -31,7 +31,7 @@ def main() -> None:
     wanted = json.loads(sys.argv[2])
     if wanted["kind"] in (device.PACKET, device.PACKET_VNET):
         device._open_tun = no_tun
-    if not device.has_header(wanted["kind"]):
+    if not device.has_vnet_header(wanted["kind"]):
         features.leave_out(features.VNET)
     plan = NamespacePlan(
         user=os.geteuid() != 0,

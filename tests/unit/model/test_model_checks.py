@@ -4,7 +4,7 @@ import pytest
 
 from appswitch.model import identity, virtual_ip
 from appswitch.model.address import pack, unpack
-from appswitch.model.claims import settle
+from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.policy import groups
 from appswitch.model.policy.verdict import Access

@@ -5,7 +5,7 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.model.claims import settle
+from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim
 
 VIP = b"\1" * 16

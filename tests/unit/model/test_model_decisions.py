@@ -11,7 +11,7 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy import groups
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
-from appswitch.model.routing.resolve import arrives, resolve
+from appswitch.model.routing.resolve import may_deliver, resolve
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.service import Service
 from appswitch.model.states import SLOW, STALLED, UP
@@ -156,11 +156,11 @@ def test_hosts_that_did_not_answer_lately_are_tried_last():
 
 
 def test_remote_clients_cannot_reach_a_program_without_an_identity():
-    assert arrives(row(), CLIENT, WEB, 80)
-    assert not arrives(row(alone=True), CLIENT, WEB, 80)
-    assert arrives(row(alone=True), WEB, WEB, 80), "one of the same virtual IP"
-    assert not arrives(row(), CLIENT, LOOPBACK4, 80)
-    assert arrives(row(), LOOPBACK4, LOOPBACK4, 80)
+    assert may_deliver(row(), CLIENT, WEB, 80)
+    assert not may_deliver(row(alone=True), CLIENT, WEB, 80)
+    assert may_deliver(row(alone=True), WEB, WEB, 80), "one of the same virtual IP"
+    assert not may_deliver(row(), CLIENT, LOOPBACK4, 80)
+    assert may_deliver(row(), LOOPBACK4, LOOPBACK4, 80)
 
 
 @given(st.binary(min_size=16, max_size=16))

@@ -13,7 +13,7 @@ from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.policy import groups
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.balance import METHODS
-from appswitch.model.routing.resolve import resolve, where
+from appswitch.model.routing.resolve import resolve, vip_and_destination
 from appswitch.model.routing.results import Reach, Refuse
 from appswitch.model.service import Service
 
@@ -145,7 +145,7 @@ def test_the_source_address_has_the_peers_family_and_routes_back(vip: bytes, pee
     shown = who.source_for(peer)
     assert address.is_v4(shown) == address.is_v4(peer)
     if address.is_v4(vip) or address.is_v4(vip) == address.is_v4(peer):
-        assert where(Identity("y", peer, (), 0), shown) == (vip, shown) or peer == shown
+        assert vip_and_destination(Identity("y", peer, (), 0), shown) == (vip, shown) or peer == shown
 
 
 TAGS = st.lists(st.sampled_from("12"), unique=True).map(lambda g: tuple(("group", v) for v in sorted(g)))
@@ -214,7 +214,7 @@ def check_decision(client: Identity, destination: bytes, found: list[Service], *
             (own or row.state == "up")
             and groups.check(client.tags, row.tags).allowed
             and (own or not (row.alone or address.is_loopback(row.bound)))
-            and row.takes(where(client, destination)[1])
+            and row.accepts_address(vip_and_destination(client, destination)[1])
         )
         assert (row in reached) == may
     if isinstance(decision, Reach):

@@ -54,7 +54,7 @@ def decide(address, egress="allow", policy=None, container=None, protocol=TCP, *
 @pytest.mark.parametrize("egress", EGRESS)
 def test_egress_settings_do_not_affect_a_virtual_ip(egress):
     def to_web(*rows, **keywords):
-        return decide("100.64.1.2", egress, known=True, rows=rows, **keywords)
+        return decide("100.64.1.2", egress, is_vip=True, rows=rows, **keywords)
 
     assert to_web(WEB).instances == [WEB]
     assert to_web() == Refuse(NO_LISTENER, errno.ECONNREFUSED)
@@ -98,7 +98,7 @@ def test_multicast_datagrams_do_not_leave():
 @pytest.mark.parametrize("egress", EGRESS)
 def test_a_container_reaches_another_directly_or_by_the_engines_network(egress):
     def to_neighbour(target=TARGET, **keywords):
-        return decide(NEIGHBOUR, egress, container=CONTAINER, own=OWN, target=target, **keywords)
+        return decide(NEIGHBOUR, egress, container=CONTAINER, caller_sandbox=OWN, target=target, **keywords)
 
     assert type(to_neighbour(rows=[WEB])) is Reach
     closed = to_neighbour()
@@ -110,7 +110,7 @@ def test_a_container_reaches_another_directly_or_by_the_engines_network(egress):
 
 def test_an_on_link_address_needs_no_gateway_but_passes_policy():
     def on_link(**keywords):
-        return decide("172.17.0.1", "gateway", container=CONTAINER, own=OWN, **keywords)
+        return decide("172.17.0.1", "gateway", container=CONTAINER, caller_sandbox=OWN, **keywords)
 
     assert type(on_link()) is ByEngine
     assert type(on_link(policy="default = 'deny'")) is Deny
@@ -124,7 +124,7 @@ def test_an_engines_network_is_outside_to_a_program_of_the_host(protocol):
 
 
 def test_only_a_listener_ends_the_wait_for_a_service():
-    assert found_service(decide("100.64.1.2", known=True, rows=[WEB], policy="default = 'deny'"))
+    assert found_service(decide("100.64.1.2", is_vip=True, rows=[WEB], policy="default = 'deny'"))
     assert not any(found_service(decide(UNOWNED, egress)) for egress in EGRESS)
 
 

@@ -4,7 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.model.claims import settle
+from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import Service
 from appswitch.table.store import Table

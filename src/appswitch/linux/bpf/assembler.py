@@ -80,9 +80,7 @@ class Assembler:
         self._emit(0, 0, 0)
 
     def call(self, helper: int) -> None:
-        """Call a kernel helper (bpf-helpers(7)). It takes its arguments in R1 to R5, clobbers them, and returns in
-        R0.
-        """
+        """Call a kernel helper (bpf-helpers(7))."""
         self._emit(_CALL, 0, 0, helper)
 
     def exit(self) -> None:

@@ -74,11 +74,9 @@ class FilterAssembler:
         """Return the program as an array of struct sock_filter."""
         out = []
         for position, (code, yes, no, value) in enumerate(self._code):
-            offsets = []
-            for target in (yes, no):
-                offset = self._labels[target] - position - 1 if isinstance(target, str) else target
+            offsets = [self._labels[to] - position - 1 if isinstance(to, str) else to for to in (yes, no)]
+            for target, offset in zip((yes, no), offsets, strict=True):
                 if not 0 <= offset <= 255:
                     raise ValueError(f"jump of {offset} instructions to {target!r} is out of reach")
-                offsets.append(offset)
-            out.append(struct.pack("HBBI", code, offsets[0], offsets[1], value))
+            out.append(struct.pack("HBBI", code, *offsets, value))
         return b"".join(out)

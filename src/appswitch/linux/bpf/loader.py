@@ -23,8 +23,8 @@ def read_object(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
 
     Maps are the only relocations, so neither libbpf nor the kernel's BTF is needed. Raises KeyError if one is missing.
     """
-    start, count, names_index = struct.unpack_from("<40xQ12xHH", elf)
-    headers = list(struct.iter_unpack("<I20xQQ24x", elf[start : start + 64 * count]))
+    start, count, names_index = struct.unpack_from("<40xQ12xHH", elf)  # Elf64_Ehdr: e_shoff, e_shnum, e_shstrndx
+    headers = list(struct.iter_unpack("<I20xQQ24x", elf[start : start + 64 * count]))  # Elf64_Shdr: name, offset, size
 
     def string(offset: int) -> str:
         position = headers[names_index][1] + offset
@@ -35,7 +35,7 @@ def read_object(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
     programs = {}
     for name in (name for name in sections if name.startswith(_SECTION_PREFIX)):
         code = bytearray(sections[name])
-        for offset, symbol in struct.iter_unpack("<Q4xI", sections.get(f".rel{name}", b"")):
+        for offset, symbol in struct.iter_unpack("<Q4xI", sections.get(f".rel{name}", b"")):  # Elf64_Rel
             code[offset + 1] |= _PSEUDO_MAP_FD
             struct.pack_into("<i", code, offset + 4, maps[symbols[symbol]])
         programs[name.removeprefix(_SECTION_PREFIX)] = bytes(code)

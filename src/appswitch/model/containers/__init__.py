@@ -1,4 +1,4 @@
-"""Values and decisions for containers. An *engine* is Docker, Podman or Kubernetes' runtime. Pure.
+"""Values and decisions for containers. An *engine* is Docker, Podman or Kubernetes' runtime.
 
 `container.py` describes one container, and `sandbox.py` the network namespace that its engine made, with the routing to
 its addresses. `engine_tags.py` expresses the engine's network isolation as tags; `sandbox_changes.py` updates them.

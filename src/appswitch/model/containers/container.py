@@ -1,4 +1,4 @@
-"""Describes a program that runs in a container: its addresses, open ports and DNS setup. Pure.
+"""Describes a program that runs in a container: its addresses, open ports and DNS setup.
 
 The *engine* is Docker, Podman or Kubernetes' runtime. A *sandbox* is the network namespace that it made.
 """

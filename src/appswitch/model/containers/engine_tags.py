@@ -1,4 +1,4 @@
-"""The tags that record what a container engine knows of a container, and the network isolation that they imply. Pure.
+"""The tags that record what a container engine knows of a container, and the network isolation that they imply.
 
 Only containers whose names are scoped by project or namespace have them. No label or annotation can set one.
 """

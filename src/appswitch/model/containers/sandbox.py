@@ -1,7 +1,8 @@
-"""Routes connections to a *sandbox*: the network namespace that a container engine made for a container or pod. Pure.
+"""Routes connections to a *sandbox*: the network namespace that a container engine made for a container or pod.
 
 A sandbox's addresses are additional addresses of the programs in it, and the same policy applies as for their virtual
-IP. A connection is made directly if the engine would allow it, and otherwise over the engine's network.
+IP. A connection is made directly if the engine would allow it, and otherwise over the engine's network. Below, `own` is
+the client's sandbox (None outside containers) and `target` the server's. An *attachment* is one address of a sandbox.
 """
 
 from __future__ import annotations
@@ -45,7 +46,7 @@ class Sandbox(NamedTuple):
     host: str = ""
 
     def value(self) -> list[Any]:
-        """Return the value of its record in the service table."""
+        """Return the value of its record in the service table: all fields but `host`."""
         return list(self[:-1])
 
     @classmethod
@@ -105,23 +106,13 @@ def sandbox_at(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | 
         attachment = sandbox.attachment(address)
         if attachment is None:
             continue
+        shares_network = viewer is not None and _attachment_on_same_network(viewer, attachment) is not None
         if sandbox.host:
-            rank = int(
-                attachment.routed
-                and (
-                    sandbox.pod or (viewer is not None and _attachment_on_same_network(viewer, attachment) is not None)
-                )
-            )
-        elif viewer is None:
-            rank = 2
+            rank = 1 if attachment.routed and (sandbox.pod or shares_network) else 0
+        elif viewer is not None and sandbox.id == viewer.id:
+            rank = 4
         else:
-            rank = (
-                4
-                if sandbox.id == viewer.id
-                else 3
-                if _attachment_on_same_network(viewer, attachment) is not None
-                else 2
-            )
+            rank = 3 if shares_network else 2
         if rank > best_rank:
             best, best_rank = sandbox, rank
     return best
@@ -130,11 +121,8 @@ def sandbox_at(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | 
 def _attachment_on_same_network(sandbox: Sandbox, other: Attachment) -> Attachment | None:
     """Return the sandbox's own attachment to the network of `other`, in the same address family."""
     for attachment in sandbox.attachments:
-        if (
-            other.network
-            and attachment.network == other.network
-            and (":" in attachment.address) == (":" in other.address)
-        ):
+        is_same_family = (":" in attachment.address) == (":" in other.address)
+        if other.network and attachment.network == other.network and is_same_family:
             return attachment
     return None
 
@@ -149,11 +137,9 @@ def direct_source(client: Identity, own: Sandbox | None, target: Sandbox, addres
     if own is None:
         return None if target.host else client.source_for(address)
     own_attachment = _attachment_on_same_network(own, target_attachment)
-    return (
-        None
-        if own_attachment is None or own_attachment.isolated or (target.host and not target.pod)
-        else pack(own_attachment.address)
-    )
+    if own_attachment is None or own_attachment.isolated or (target.host and not target.pod):
+        return None
+    return pack(own_attachment.address)
 
 
 def resolve(
@@ -167,8 +153,8 @@ def resolve(
 ) -> Reach | ByEngine | Deny:
     """Decide a connection to an address of `target`. `rows` are the target's listeners at that port."""
     address, port = destination
-    rows = [row for row in rows if row.takes(address)]
-    rows = [row for row in rows if row.nearness == max(other.nearness for other in rows)]
+    rows = [row for row in rows if row.accepts_address(address)]
+    rows = [row for row in rows if row.specificity == max(other.specificity for other in rows)]
     party, server = access.party(client), access.party(rows[0]) if rows else target.party(access)
     verdict = access.verdict(party, server, port, protocol, routed=True)
     if not verdict.allowed:
@@ -183,9 +169,8 @@ def resolve(
 
 
 def network_tags(attachments: Iterable[Attachment]) -> Tags:
-    return tuple(
-        sorted({(NETWORK, attached.network) for attached in attachments if attached.network and not attached.isolated})
-    )
+    networks = {attached.network for attached in attachments if attached.network and not attached.isolated}
+    return tuple((NETWORK, network) for network in sorted(networks))
 
 
 def is_left_to_engine(

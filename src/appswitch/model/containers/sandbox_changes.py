@@ -1,4 +1,7 @@
-"""Recomputes a container's addresses and tags when its engine or Kubernetes reports a change. Pure."""
+"""Recomputes a container's addresses and tags when its engine (such as Docker) or Kubernetes reports a change.
+
+An *attachment* is an address on one of the engine's networks. The ACCESS and NETWORK tags say whom it may reach.
+"""
 
 from __future__ import annotations
 
@@ -55,8 +58,7 @@ def tags(before: Tags, container: Container, pod: PodFacts | None) -> Retagged:
     else:
         networks = container.attachments
         is_internal = container.plain and not container.in_pod and all(attached.internal for attached in networks)
-        network_state = [(ACCESS, INTERNAL if is_internal else container.access)]
-        network_state += network_tags(networks)
+        network_state = [(ACCESS, INTERNAL if is_internal else container.access), *network_tags(networks)]
     retained = [pair for pair in before if pair[0] not in (ACCESS, NETWORK)] if container.access else list(before)
     if pod is None:
         return Retagged(_checked([*retained, *network_state]), [])

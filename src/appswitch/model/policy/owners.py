@@ -1,4 +1,4 @@
-"""Decides which users and hosts may claim a name, an address or a tag, or be a gateway (docs/owners.md). Pure.
+"""Decides which users and hosts may claim a name, an address or a tag, or be a gateway (docs/owners.md).
 
 Anything that no [[owner]] entry covers is free. If several entries cover a claim, any of them may grant it. A user or
 host that is unknown is never granted anything.
@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
 from appswitch.model.policy.groups import Verdict
-from appswitch.model.policy.party import Party
+from appswitch.model.policy.party import NO_UID, Party
 from appswitch.model.policy.rules import Selector, glob_match, is_pattern
 from appswitch.model.virtual_ip import DEFAULT_RANGE, derived_vip
 
@@ -97,23 +97,17 @@ class Owners:
         """Check the party's own names, addresses and tags, and the additional `names` and `addresses`."""
         if not self.entries or party.outside:
             return None
-        return _first_denial(
-            self.name_refusal(party, (*party.names, *names)),
-            *(
-                self._address_refusal(party, address)
-                for address in (party.address, party.source, *addresses)
-                if address
-            ),
-            self.tag_refusal(party, party.tags),
+        all_addresses = filter(None, (party.address, party.source, *addresses))
+        return (
+            self.name_refusal(party, (*party.names, *names))
+            or _first_denial(self._address_refusal(party, address) for address in all_addresses)
+            or self.tag_refusal(party, party.tags)
         )
 
     def name_refusal(self, party: Party, names: Iterable[str | None]) -> Verdict | None:
         return _first_denial(
-            *(
-                self._check(party, f"the name {name[:_MAX_QUOTED]!r}", self._entries_for_name(name))
-                for name in names
-                if name
-            )
+            self._check(party, f"the name {name[:_MAX_QUOTED]!r}", self._entries_for_name(name))
+            for name in filter(None, names)
         )
 
     def tag_refusal(self, party: Party, tags: Iterable[tuple[str, str]]) -> Verdict | None:
@@ -132,7 +126,7 @@ class Owners:
             return None
         subject = f"the address {unpack(address)} of the names' range {self.network}, where it may be that of a name"
         return _first_denial(
-            *(self._check(party, f"{subject} {name!r}", self._entries_for_name(name)) for name, _ in self._patterns)
+            self._check(party, f"{subject} {name!r}", self._entries_for_name(name)) for name, _ in self._patterns
         )
 
     def gateway_refusal(self, host: str) -> str | None:
@@ -157,16 +151,15 @@ class Owners:
         if not (covering or names):
             return None
         subject = f"the address {unpack(address)}"
-        return _first_denial(
-            self._check(party, subject, covering),
-            *(self._check(party, f"{subject} of the name {name!r}", self._entries_for_name(name)) for name in names),
+        return self._check(party, subject, covering) or _first_denial(
+            self._check(party, f"{subject} of the name {name!r}", self._entries_for_name(name)) for name in names
         )
 
     def _check(self, party: Party, subject: str, covering: Sequence[Owner]) -> Verdict | None:
         """Return a denial unless `covering` is empty or one of its entries grants the claim to the party."""
         if not covering or any(entry.grants(party) for entry in covering):
             return None
-        user = party.user or (None if party.uid == -1 else party.uid)  # -1 means that a test states no user
+        user = party.user or (None if party.uid == NO_UID else party.uid)
         who = "an unknown user" if user is None else f"user {str(user)[:_MAX_QUOTED]}"
         where = f"host {party.host[:_MAX_QUOTED]}" if party.host else "an unknown host"
         text = f"{who} on {where} may not claim {subject}, which {self._describe_reservation(covering)}"
@@ -185,5 +178,5 @@ class Owners:
 NO_OWNERS = Owners()
 
 
-def _first_denial(*denials: Verdict | None) -> Verdict | None:
+def _first_denial(denials: Iterable[Verdict | None]) -> Verdict | None:
     return next(filter(None, denials), None)

@@ -9,6 +9,9 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.containers.engine_tags import unscoped
 from appswitch.model.identity import Tags
 
+#: The `uid` of a side of a policy's [[test]] that states none. Unlike None, it matches no rule.
+NO_UID = -1
+
 
 class Party(NamedTuple):
     """One side of a connection. An attribute is None if it is unknown, and "" if it is known to be absent.
@@ -47,26 +50,9 @@ class Party(NamedTuple):
     def from_document(cls, document: object) -> Party:
         """Parse the result of `document`. Raises ValueError or TypeError if it is malformed."""
         match document:
-            case [
-                str(name),
-                str(address),
-                list(tags),
-                int(uid),
-                str() | None as user,
-                str(host),
-                bool(groups_only),
-                *_,
-            ]:
-                return cls(
-                    name,
-                    pack(address),
-                    tuple((str(key), str(value)) for key, value in tags),
-                    uid,
-                    user,
-                    host,
-                    False,
-                    groups_only,
-                )
+            case [str(name), str(address), list(tags), int(uid), str() | None as user, str(host), bool(old_host), *_]:
+                pairs = tuple((str(key), str(value)) for key, value in tags)
+                return cls(name, pack(address), pairs, uid, user, host, groups_only=old_host)
         raise ValueError("these are not the attributes of a program")
 
 

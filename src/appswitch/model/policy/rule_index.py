@@ -1,4 +1,4 @@
-"""An index that finds the few rules of a policy that may match a connection, however many rules there are. Pure.
+"""An index that finds the few rules of a policy that may match a connection, however many rules there are.
 
 Each attribute of a connection is encoded as strings, and each condition of a rule as a prefix that one of them must
 have. There is a column for each attribute. A set of rules is an integer with one bit per rule, and the candidates are
@@ -51,10 +51,9 @@ class RuleIndex:
 
     def candidates(self, client: Party, server: Party, port: int) -> Iterator[Rule]:
         """Yield, in order, a superset of the rules that match. An unknown attribute selects all deny rules."""
-        bits = -1
-        for column, texts in zip(
-            self._columns, (*_encode_party(client), *_encode_party(server), [f"{port:016b}"]), strict=True
-        ):
+        attributes = (*_encode_party(client), *_encode_party(server), [f"{port:016b}"])
+        bits = -1  # all rules
+        for column, texts in zip(self._columns, attributes, strict=True):
             bits &= column.select(texts) if texts is not None else column.select(()) | self._denying
         while bits:
             lowest = bits & -bits
@@ -92,15 +91,10 @@ def _build_column(conditions: list[list[str]]) -> _Column:
     for number, prefixes in enumerate(conditions):
         for prefix in set(prefixes):
             numbers.setdefault(prefix, []).append(number)
-    return _Column(
-        _bitset(number for number, prefixes in enumerate(conditions) if not prefixes),
-        sorted(set(map(len, numbers))),
-        # Sets are relative to their first rule, so that a set with one late rule takes one byte.
-        {
-            prefix: (members[0], _bitset(number - members[0] for number in members))
-            for prefix, members in numbers.items()
-        },
-    )
+    unconditional = _bitset(number for number, prefixes in enumerate(conditions) if not prefixes)
+    # Sets are relative to their first rule, so that a set with one late rule takes one byte.
+    sets = {prefix: (rules[0], _bitset(number - rules[0] for number in rules)) for prefix, rules in numbers.items()}
+    return _Column(unconditional, sorted(set(map(len, numbers))), sets)
 
 
 def _bitset(numbers: Iterable[int]) -> bytes:
@@ -124,12 +118,11 @@ def _prefixes(selector: Selector, tag_counts: Counter[tuple[str, str]]) -> tuple
     """Return a selector's prefixes for each attribute, in the order of `_encode_party`. Empty means no condition."""
     names = [_prefix(user) for user in selector.users if isinstance(user, str)]
     uids = [f"{user}\0" for user in selector.users if isinstance(user, int)]
+    rarest_tag = sorted(selector.tags, key=tag_counts.__getitem__)[:1]
     return (
         [_prefix(name) for name in selector.names],
         [_shared_bits(int.from_bytes(first), int.from_bytes(last), 128) for first, last in selector.networks],
-        [
-            key + _prefix(value) for key, value in sorted(selector.tags, key=tag_counts.__getitem__)[:1]
-        ],  # the rarest tag
+        [key + _prefix(value) for key, value in rarest_tag],
         [] if uids else names,  # with both names and uids, either may match
         [] if names else uids,
         [_prefix(host) for host in selector.hosts],

@@ -1,4 +1,4 @@
-"""The rules of a policy, and how their selectors match a client or a server. Pure."""
+"""The rules of a policy, and how their selectors match a client or a server."""
 
 from __future__ import annotations
 

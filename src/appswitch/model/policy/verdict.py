@@ -1,4 +1,4 @@
-"""Decides whether a client may connect to a server. Workers, the relay and gateways all use this decision. Pure.
+"""Decides whether a client may connect to a server. Workers, the relay and gateways all use this decision.
 
 A `Party` is either side. By the *group rule*, programs may connect only if their `group` tags agree.
 """
@@ -51,14 +51,11 @@ def decide(
     outside = client.outside or server.outside
     if not outside and (reason := strict_denial(client.name, client.tags, server.name, server.tags)) is not None:
         return Verdict(False, reason)
-    if (
-        client.address == server.address
-        and client.host == server.host
-        and from_different_files(client.tags, server.tags)
-    ):
+    is_same_vip = client.address == server.address
+    if is_same_vip and client.host == server.host and from_different_files(client.tags, server.tags):
         # Two application files can come to share a virtual IP once no [[owner]] entry separates them.
         return Verdict(False, "it belongs to another folder's application")
-    networks_apply = not (routed or outside or client.address == server.address)
+    networks_apply = not (routed or outside or is_same_vip)
     if networks_apply and (reason := isolation_reason(client.tags, server.tags)) is not None:
         return Verdict(False, reason)
     by_groups = _OUTSIDE if outside else check(client.tags, server.tags)
@@ -113,17 +110,8 @@ class Access:
     def party(self, program: Identity | Service) -> Party:
         """Return the party of a local program, or of an instance on any host."""
         host = program.host if isinstance(program, Service) else ""
-        user = self.user_name(host, program.uid)
-        return Party(
-            program.name or "",
-            program.vip,
-            program.tags,
-            program.uid,
-            user,
-            host or self.host,
-            False,
-            self.groups_only(host),
-        )
+        name, user, groups_only = program.name or "", self.user_name(host, program.uid), self.groups_only(host)
+        return Party(name, program.vip, program.tags, program.uid, user, host or self.host, groups_only=groups_only)
 
     def party_for(self, host: str, program: Identity) -> Party | None:
         """Return the party to put into datagrams for `host`, or None if that host does not support it."""
@@ -136,11 +124,9 @@ def remote_client(reported: Party | None, source: bytes, tags: Tags, vip: bytes)
         if source == reported.address or reported.outside or reported.address is None:
             return reported
         visible = vip if is_loopback(source) else vip_behind(source)
-        return (
-            reported
-            if visible == reported.address or source == link_local(reported.address)
-            else reported._replace(source=visible)
-        )
+        if visible == reported.address or source == link_local(reported.address):
+            return reported
+        return reported._replace(source=visible)
     # An IPv4 link-local source may stand for any IPv6 virtual IP, so the address is unknown.
     address = vip if is_loopback(source) else None if is_link_local(source) else vip_behind(source)
     return Party(address=address, tags=tags, groups_only=True)

@@ -1,4 +1,4 @@
-"""Encodes the versions of a cluster's policy, and orders them without a clock. Pure.
+"""Encodes the versions of a cluster's policy, and orders them without a clock.
 
 A new version gets the number after the highest that its host knows. If two hosts choose the same number, the higher
 digest wins. Histories merge by union, so all hosts converge in any order. A version lists its *ancestors*, the versions

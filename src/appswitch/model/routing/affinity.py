@@ -1,4 +1,4 @@
-"""Decides whether a UDP conversation stays with its service instance or fails over, in relays and gateways. Pure."""
+"""Decides whether a UDP conversation stays with its service instance or fails over, in relays and gateways."""
 
 from __future__ import annotations
 

@@ -1,8 +1,7 @@
-"""Load balancing: orders the instances (listeners) of a service for a new connection or UDP conversation. Pure.
+"""Load balancing: orders the instances (listeners) of a service for a new connection or UDP conversation.
 
 Instances are first sorted into tiers: stalled ones come last, then those that failed recently, and local ones may come
-first. The service's method (`--balance`) orders each tier. A *turn* is the number of earlier connections to the
-service.
+first. The service's method (`--balance`) orders each tier. A *turn* is the count of the service's earlier connections.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ from appswitch.model.states import HEALTHY, OPEN, SLOW, STALLED
 
 ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH = METHODS = ProgramSpec.balance.choices
 #: These methods prefer this host's instances.
-_NEAR_FIRST = (ROUND_ROBIN, RANDOM)
+_LOCAL_FIRST = (ROUND_ROBIN, RANDOM)
 _GOLDEN = (math.sqrt(5) - 1) / 2
 
 Connections = Callable[[Service], int]
@@ -39,7 +38,7 @@ def usable(instances: Sequence[Service]) -> list[Service]:
 
 
 def endpoint(row: Service) -> str:
-    """Return the instance's host address and port, as the `silent` argument of `order` lists them."""
+    """Return the address and port at which other hosts reach the instance, as `recently_failed` lists them."""
     return f"{row.real[0]} {row.real[1]}"
 
 
@@ -47,7 +46,7 @@ def order(
     instances: Sequence[Service],
     turn: int,
     random: Random,
-    silent: Collection[str] = (),
+    recently_failed: Collection[str] = (),
     client: bytes = b"",
     connections: Connections | None = None,
     *,
@@ -55,18 +54,18 @@ def order(
 ) -> Sequence[Service]:
     """Return all usable instances: the chosen one first, and then the others in the order of failover.
 
-    `silent` has the host addresses and `endpoint`s that failed recently. `client` is the address to hash. `connections`
-    is called only if the order depends on it. Without `prefer_local`, no method prefers this host's instances.
+    `recently_failed` has host addresses and `endpoint`s. `client` is the address to hash. `connections` is called only
+    if the order depends on it. Without `prefer_local`, no method prefers this host's instances.
     """
     rows = usable(instances)
     if len(rows) < 2:
         return rows
     chosen = method(instances)
-    local_first, by_connections = prefer_local and chosen in _NEAR_FIRST, chosen == LEAST_CONNECTIONS
+    local_first, by_connections = prefer_local and chosen in _LOCAL_FIRST, chosen == LEAST_CONNECTIONS
     tiers: dict[tuple[bool, bool, bool], list[Service]] = {}
     for row in rows:
         remote = row.host != ""
-        failed = remote and bool(silent) and (row.real[0] in silent or endpoint(row) in silent)
+        failed = remote and bool(recently_failed) and (row.real[0] in recently_failed or endpoint(row) in recently_failed)
         tiers.setdefault((row.state == STALLED, failed, remote and local_first), []).append(row)
         by_connections = by_connections or row.state == SLOW  # round-robin would pile up clients in its queue
     ordered: list[Service] = []
@@ -74,7 +73,7 @@ def order(
         if len(tier) == 1:
             ordered += tier
         elif chosen == HASH:
-            ordered += nearest(tier, client)
+            ordered += order_by_hash(tier, client)
         else:
             start = _pick(tier, random.getrandbits(48) if chosen == RANDOM else turn)
             rotated = tier[start:] + tier[:start]
@@ -91,21 +90,21 @@ def period(instances: Sequence[Service]) -> int:
         return 0
     tiers: dict[tuple[bool, bool], list[int]] = {}
     for row in rows:
-        tiers.setdefault((row.state == STALLED, row.remote and chosen in _NEAR_FIRST), []).append(row.weight or 1)
+        tiers.setdefault((row.state == STALLED, row.remote and chosen in _LOCAL_FIRST), []).append(row.weight or 1)
     return math.lcm(*(shares(tuple(weights))[0][-1] for weights in tiers.values()))
 
 
 def preferred(instances: Sequence[Service]) -> list[Service]:
     """Return the best tier, from which `order` picks its first instance if none has failed recently."""
-    rows, local_first = usable(instances), method(instances) in _NEAR_FIRST
+    rows, local_first = usable(instances), method(instances) in _LOCAL_FIRST
     ranks = [(row.state == STALLED, row.remote and local_first) for row in rows]
     best = min(ranks, default=None)
     return [row for row, rank in zip(rows, ranks, strict=True) if rank == best]
 
 
-def nearest(rows: Sequence[Service], client: bytes) -> list[Service]:
+def order_by_hash(rows: Sequence[Service], client: bytes) -> list[Service]:
     """Sort the instances by rendezvous hash for this client's address, best first."""
-    return sorted(rows, key=lambda row: _distance(client, row))
+    return sorted(rows, key=lambda row: _hash_score(client, row))
 
 
 def _pick(rows: Sequence[Service], turn: int) -> int:
@@ -127,7 +126,7 @@ def shares(weights: tuple[int, ...]) -> tuple[list[int], int]:
     return bounds, next(step for step in count(first) if math.gcd(step, total) == 1)
 
 
-def _distance(client: bytes, row: Service) -> tuple[float, float]:
+def _hash_score(client: bytes, row: Service) -> tuple[float, float]:
     """Score by weighted rendezvous hashing: all hosts agree, and removing an instance moves only its own clients."""
     of_program = _fraction(client, f"{row.real[0]} {row.program}")
     return -math.log(of_program) / (row.weight or 1), _fraction(client, str(row.instance))

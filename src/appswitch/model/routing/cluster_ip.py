@@ -1,4 +1,4 @@
-"""Translates a Kubernetes Service's ClusterIP to one of its endpoints, in place of kube-proxy. Pure."""
+"""Translates a Kubernetes Service's ClusterIP to one of its endpoints, in place of kube-proxy."""
 
 from __future__ import annotations
 

@@ -1,11 +1,11 @@
-"""Identifies the destinations that must not be sent to the outside network: virtual IPs and local addresses. Pure."""
+"""Identifies the destinations that must not be sent to the outside network: virtual IPs and local addresses."""
 
 from __future__ import annotations
 
 import ipaddress
 from collections.abc import Callable
 
-from appswitch.model.address import MAPPED, is_any, is_link_local, is_loopback, is_multicast
+from appswitch.model.address import MAPPED, is_any, is_link_local, is_link_local6, is_loopback, is_multicast
 from appswitch.model.identity import vip_behind
 
 #: Programs with neither a name nor an address get their virtual IP from this range (RFC 3927).
@@ -38,8 +38,7 @@ def virtual_spans(network: str) -> list[tuple[bytes, bytes]]:
 
 def is_local(address: bytes) -> bool:
     """Return whether an address is meaningful only on one host or link, so that no gateway may forward it."""
-    link_local6 = address[0] == 0xFE and address[1] & 0xC0 == 0x80
-    return link_local6 or any(test(address) for test in (is_any, is_loopback, is_link_local, is_multicast))
+    return any(test(address) for test in (is_link_local6, is_any, is_loopback, is_link_local, is_multicast))
 
 
 def _within(address: bytes, bounds: tuple[bytes, bytes]) -> bool:

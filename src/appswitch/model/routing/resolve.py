@@ -1,4 +1,7 @@
-"""Finds the instances (listeners) that a client may reach at a virtual IP, and checks incoming connections. Pure."""
+"""Finds the instances (listeners) that a client may reach at a virtual IP, and checks incoming connections.
+
+A `row` is an instance's entry in the service table. A `Party` is a client or server as policy rules see it.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 
 
-def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
+def vip_and_destination(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
     """Return the virtual IP to look up, and the destination that both sides see. Loopback means the client's own."""
     if is_any(destination):
         return client.vip, loopback_like(destination)
@@ -27,14 +30,14 @@ def where(client: Identity, destination: bytes) -> tuple[bytes, bytes]:
 def resolve(
     client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access
 ) -> Reach | Refuse | Deny:
-    """Decide a connection to a virtual IP. `rows` are all instances at that port of the IP that `where` returns."""
-    vip, visible_address = where(client, destination)
+    """Decide a connection to a virtual IP. `rows` are all instances at that port of the IP from `vip_and_destination`."""
+    vip, visible_address = vip_and_destination(client, destination)
     is_own_vip = vip == client.vip
     instances = [
-        row for row in rows if row.takes(visible_address) and (is_own_vip or (row.state in OPEN and not row.own_only))
+        row for row in rows if row.accepts_address(visible_address) and (is_own_vip or (row.state in OPEN and not row.own_only))
     ]
     if len(instances) > 1:
-        instances = _nearest(instances)
+        instances = _most_specific(instances)
     if not instances:
         return Refuse(refusal_reason(rows), service=rows[0].label if rows else None)
     # Programs of several groups may share a virtual IP, so policy applies within it too.
@@ -54,29 +57,28 @@ def resolve(
     return kind(allowed, visible_address, source, party, verdicts)
 
 
-def _nearest(rows: Sequence[Service]) -> list[Service]:
+def _most_specific(rows: Sequence[Service]) -> list[Service]:
     """Keep each program's most specific listeners, as the kernel would. Programs do not outrank each other."""
     best: dict[tuple[str, int], int] = {}
     for row in rows:
         program = row.host, row.program
-        best[program] = max(best.get(program, 0), row.nearness)
-    return [row for row in rows if row.nearness == best[row.host, row.program]]
+        best[program] = max(best.get(program, 0), row.specificity)
+    return [row for row in rows if row.specificity == best[row.host, row.program]]
 
 
-def arrives(
+def may_deliver(
     row: Service, client: bytes, destination: bytes, port: int, party: Party | None = None, engine: bool = False
 ) -> bool:
     """Return whether a connection from another host may be delivered to `row`, given the addresses in its header.
 
     Loopback means that both sides have the same virtual IP. For an outside `party`, neither the client's address nor
-    the address family is checked. With `engine`, the destination is an address that Docker or the like gave the
-    container.
+    the address family is checked. With `engine`, the destination is a container's address from Docker or the like.
     """
     if party is not None and party.outside:
         is_rows_address = vip_behind(destination) == row.vip or destination == link_local(row.vip)
         return is_rows_address and port == row.port and not row.own_only
     loopback = is_loopback(destination)
-    if port != row.port or not row.takes(destination) or not (loopback or engine or vip_behind(destination) == row.vip):
+    if port != row.port or not row.accepts_address(destination) or not (loopback or engine or vip_behind(destination) == row.vip):
         return False
     same_vip = is_loopback(client) if loopback else vip_behind(client) == row.vip
     return same_vip or not (row.own_only or loopback)

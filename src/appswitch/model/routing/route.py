@@ -1,4 +1,4 @@
-"""Decides where a TCP connection or UDP conversation goes. `table.routes` gathers the inputs. Pure.
+"""Decides where a TCP connection or UDP conversation goes. `table.routes` gathers the inputs.
 
 A *sandbox* is the network namespace that a container engine, such as Docker, made for a container or pod.
 """
@@ -38,7 +38,7 @@ class Caller(NamedTuple):
 
 
 class Lookup(NamedTuple):
-    """A destination, and what the table says about it. The fields after `known` matter only if that is false."""
+    """A destination, and what the table says about it. The fields after `is_vip` matter only if that is false."""
 
     address: bytes
     port: int
@@ -46,9 +46,9 @@ class Lookup(NamedTuple):
     #: The instances at that port: those of the virtual IP, or of `target`.
     rows: Sequence[Service] = ()
     #: True if the address is a program's virtual IP, or means the caller itself.
-    known: bool = False
+    is_vip: bool = False
     #: The caller's sandbox, and the one that has the address on its engine's network.
-    own: Sandbox | None = None
+    caller_sandbox: Sandbox | None = None
     target: Sandbox | None = None
     #: True if the address is in a range that only AppSwitch assigns (`egress.Virtual`).
     virtual: bool = False
@@ -58,11 +58,11 @@ class Lookup(NamedTuple):
 
 def route(caller: Caller, to: Lookup, access: Access) -> Decision:
     """Decide where a connection goes: to a virtual IP, else to a container's address, else outside."""
-    if to.known:
+    if to.is_vip:
         return resolve(caller.identity, to.address, to.port, to.rows, access)
     if to.target is not None:
         decision = sandbox.resolve(
-            caller.identity, to.own, to.target, (to.address, to.port), to.protocol, to.rows, access
+            caller.identity, to.caller_sandbox, to.target, (to.address, to.port), to.protocol, to.rows, access
         )
         # A program outside containers is on no engine's network, so it treats that network as outside.
         if caller.container is not None or not isinstance(decision, ByEngine):
@@ -73,7 +73,7 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
 def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     """Decide for an outside address. `kernel.routes` compiles the same checks, in the same order, for BPF."""
     by_engine = sandbox.is_left_to_engine(
-        caller.container, to.own, to.address, egress=caller.egress, virtual=to.virtual
+        caller.container, to.caller_sandbox, to.address, egress=caller.egress, virtual=to.virtual
     )
     if caller.egress == "deny" and not by_engine:
         return EGRESS_DENIED

@@ -20,7 +20,7 @@ from appswitch.model.address import is_link_local, is_loopback, pack, show, unpa
 from appswitch.model.identity import link_local
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import remote_client
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.service import TCP, Service
 from appswitch.switch import member_list, other_hosts
 from appswitch.switch.policy import inventory
@@ -84,7 +84,7 @@ class PeerResolver:
 
     def key(self, end: End) -> ConnectionKey:
         client, server = (end.peer, end.local) if end.server else (end.local, end.peer)
-        return where(self._entries[end.program].identity, server[0])[0], client, server
+        return vip_and_destination(self._entries[end.program].identity, server[0])[0], client, server
 
     def candidates(self, end: End, real_peer: Address | None, *, exact: bool) -> list[PeerCandidate]:
         """Return every possible peer of `end`, at least one. With `exact`, extra requests narrow the list down."""
@@ -106,7 +106,7 @@ class PeerResolver:
             end.kind == REMOTE and not end.server and real_peer in self._egress_gateways
         ):
             return [outside]
-        vip, hosts = where(entry.identity, end.peer[0])[0], [_THIS_HOST]
+        vip, hosts = vip_and_destination(entry.identity, end.peer[0])[0], [_THIS_HOST]
         if end.kind == REMOTE:
             # A host with several addresses may connect from any of them.
             hosts = (

@@ -11,7 +11,7 @@ from functools import cache
 
 from appswitch.model import app_tags
 from appswitch.model.address import pack
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
 
@@ -24,7 +24,7 @@ def with_peer_parts(view: View, table: Table, ends: list[Row]) -> list[Row]:
     def server_at(program: int, endpoint: str) -> tuple[bytes, int]:
         """Return the virtual IP and port that `endpoint` means to this program."""
         address, _, port = endpoint.rpartition(":")
-        return where(identities[program], pack(address.strip("[]")))[0], int(port)
+        return vip_and_destination(identities[program], pack(address.strip("[]")))[0], int(port)
 
     @cache
     def listener_labels(vip: bytes, port: int) -> set[str | None]:

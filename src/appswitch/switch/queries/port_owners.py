@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import sock_diag, socket_owners
+from appswitch.linux import procfs, program_processes, sock_diag
 from appswitch.model.address import unpack
 from appswitch.model.exposure import PublishedSocket
 from appswitch.model.opening import Url
@@ -23,20 +23,20 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
     matching = select(services, view.entries, port)
     inodes: dict[int, int] = {}
     with sock_diag.open_socket() as netlink:
-        inodes |= socket_owners.unix_inodes(netlink)
+        inodes |= sock_diag.unix_listener_inodes(netlink)
     udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
-    for_each_diag_socket(view, udp_programs.values(), lambda netlink: inodes.update(socket_owners.udp_inodes(netlink)))
+    for_each_diag_socket(view, udp_programs.values(), lambda netlink: inodes.update(sock_diag.udp_inodes(netlink)))
     kernel_listeners = kernel_sockets.listener_inodes(view.run_dir.table)
     for row, _, _ in matching:
         if row.proto != UDP and (listeners := kernel_listeners.get((row.program, row.bound, row.port))):
             inodes[row.cookie] = listeners.pop()
-    owners = socket_owners.owners(inodes[row.cookie] for row, _, _ in matching if row.cookie in inodes)
+    owners = program_processes.socket_owners(inodes[row.cookie] for row, _, _ in matching if row.cookie in inodes)
     return [
         {
             "port": row.port,
             "protocol": PROTOCOLS[row.proto],
             "pid": pid,
-            "command": socket_owners.command(pid) or list(entry.argv),
+            "command": procfs.command(pid) or list(entry.argv),
             "program": entry.number,
             "uid": entry.identity.uid,
             "name": row.name,

@@ -10,7 +10,7 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
-from appswitch.linux.signals import dispositions
+from appswitch.linux.procfs import dispositions
 from appswitch.model.address import pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind

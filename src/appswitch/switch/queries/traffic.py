@@ -17,7 +17,7 @@ from appswitch.linux import clock
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED, Flow
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.traffic import TrafficLoad
 from appswitch.switch.queries.connections import connections
 from appswitch.switch.queries.fan_out import gather
@@ -81,7 +81,7 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
     @cache
     def service_at(program: int, peer: str) -> str:
         address, _, port = peer.rpartition(":")
-        vip, _ = where(identities[program], pack(address.strip("[]")))
+        vip, _ = vip_and_destination(identities[program], pack(address.strip("[]")))
         names = [row.name for row in table.lookup(vip, int(port))[0]] or names_of(vip)
         return (names and names[0]) or unpack(vip)
 

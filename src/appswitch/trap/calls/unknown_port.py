@@ -13,7 +13,7 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import found_service
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.detached import DetachedConnect
@@ -27,7 +27,7 @@ ROW_TIMEOUT = 5.0
 
 def deadline(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> float | None:
     """Return the deadline for the port to appear, or None if the connect can be refused now."""
-    vip, _ = where(program.identity, destination)
+    vip, _ = vip_and_destination(program.identity, destination)
     if worker.hosts.ring is None or vip == program.identity.vip or worker.table.own_claims(vip):
         return None
     now = time.monotonic()

@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING
 from appswitch.linux.view import release
 from appswitch.model.address import is_v4
 from appswitch.model.containers.sandbox import direct_source
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Refuse, found_service
 from appswitch.table import names
 from appswitch.trap.program import cookie_of
@@ -90,7 +90,7 @@ def interrupted(worker: Worker, program: TrappedProgram, call: Call) -> bytes | 
 def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
     """Return whether `--wait-for` covers this destination."""
     identity = attempt.program.identity
-    vip, _ = where(identity, destination)
+    vip, _ = vip_and_destination(identity, destination)
     is_own_vip = vip == identity.vip
     if (engine := attempt.program.engine) is not None:
         # The engine's resolver may have returned the address of a container that is not listening yet.

@@ -184,7 +184,7 @@ class OpenedArrivals:
 
         balancer = self._worker.balancer
         reset_on_close(client.sock)  # accept() undoes this
-        while ordered := balancer.order_for(opening.nearest(rows, client.address), client.address):
+        while ordered := balancer.order_for(opening.best_listeners(rows, client.address), client.address):
             balancer.count(ordered)
             if (full := deliver(self._worker, client.sock, client.address, ordered, note_for)) != []:
                 return full

@@ -23,7 +23,7 @@ from appswitch.linux.view import release, view
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack, unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.cluster_ip import Address, Choice
-from appswitch.model.routing.resolve import where
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
@@ -271,7 +271,7 @@ class Attempt:
 
 
 def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> Flow:
-    vip, _ = where(program.identity, destination)
+    vip, _ = vip_and_destination(program.identity, destination)
     name = next(iter(worker.table.names_of(vip) or ()), None)
     return Flow(program.identity.label, program.number, name, unpack(destination), port, IPPROTO_TCP)
 

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from contextlib import nullcontext
 from socket import SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import links, sockaddr
+from appswitch.linux import routes, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import is_loopback, pack
 from appswitch.model.flow import Flow
@@ -73,7 +73,7 @@ def _address(family: int, destination: bytes, port: int) -> bytes:
     """Encode the destination. A link-local address gets the host's interface, because the program sees only one."""
     address = sockaddr.encode(family, destination, port)
     try:
-        scope = links.scope(destination)
+        scope = routes.scope_id(destination)
     except OSError as error:
         raise Failure(error.errno or errno.ENETUNREACH) from None
     return address[:_SCOPE_OFFSET] + scope.to_bytes(4, sys.byteorder) if scope else address

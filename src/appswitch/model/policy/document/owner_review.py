@@ -1,4 +1,4 @@
-"""Reviews a policy's [[owner]] entries, which reserve names, addresses and tags for certain users and hosts. Pure.
+"""Reviews a policy's [[owner]] entries, which reserve names, addresses and tags for certain users and hosts.
 
 It finds what they leave unprotected, likely typos, and the running programs whose claims they would deny.
 """
@@ -81,9 +81,8 @@ def with_current_addresses(owners: Owners, claims: Sequence[Party]) -> Owners:
     for claim in claims if owners else ():
         if claim.address:
             by_address.setdefault(claim.address, []).append(claim)
-    return owners.with_held(
-        {address: owners.names_to_hold(address, claimants) for address, claimants in by_address.items()}
-    )
+    held = {address: owners.names_to_hold(address, claimants) for address, claimants in by_address.items()}
+    return owners.with_held(held)
 
 
 def denied_claims(owners: Owners, parties: Iterable[Party]) -> list[DeniedClaim]:

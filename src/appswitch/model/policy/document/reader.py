@@ -1,4 +1,4 @@
-"""Parses and validates the TOML text of a policy into rules, tests and owners. docs/policy.md has the format. Pure."""
+"""Parses and validates the TOML text of a policy into rules, tests and owners. docs/policy.md has the format."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from appswitch.model.policy.document import values
 from appswitch.model.policy.document.positions import KeyPath, Positions
 from appswitch.model.policy.groups import GROUP, is_group_typo
 from appswitch.model.policy.owners import Owner, Owners
-from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.party import NO_UID, Party, outsider
 from appswitch.model.policy.rule_index import RuleIndex, compile_rules
 from appswitch.model.policy.rules import ALLOW, AUDIT, DENY, Rule, Selector, is_pattern
 from appswitch.model.policy.verdict import Policy
@@ -79,11 +79,7 @@ class Expectation(NamedTuple):
 
 
 class PolicyDocument(NamedTuple):
-    """A parsed policy.
-
-    `compiled` has the rules in the form that RuleIndex reads. `selectors` maps each selector to its first line and
-    column.
-    """
+    """A parsed policy. `compiled` has the rules for RuleIndex, and `selectors` the first line and column of each."""
 
     default: str
     default_line: int
@@ -132,9 +128,7 @@ def _normalize_newlines(text: str) -> str:
 
 
 def _unknown_keys(top: TomlTable, positions: Positions) -> Iterator[Problem]:
-    """Yield a problem for each unknown key. Keys are checked before values, as a misspelt key explains a missing
-    one.
-    """
+    """Yield a problem for each unknown key. Keys are checked before values: a misspelt key explains a missing one."""
     tables: list[tuple[KeyPath, object, Sequence[str]]] = [((), top, _TOP_KEYS)]
     for kind, keys in _ENTRY_KEYS.items():
         for number, entry in enumerate(top[kind] if isinstance(top.get(kind), list) else ()):
@@ -147,9 +141,8 @@ def _unknown_keys(top: TomlTable, positions: Positions) -> Iterator[Problem]:
     for path, table, known in tables:
         for key in table if isinstance(table, dict) else ():
             if key not in known:
-                yield Problem(
-                    *positions.of((*path, key)), f"unknown key {values.format_value(key)}: {_hint(key, known)}"
-                )
+                text = f"unknown key {values.format_value(key)}: {_hint(key, known)}"
+                yield Problem(*positions.of((*path, key)), text)
 
 
 def _hint(key: str, known: Sequence[str]) -> str:
@@ -199,9 +192,7 @@ class _Reader:
         return [owner for reader in readers if (owner := self._tolerated(reader, "the entry is ignored"))]
 
     def _tolerated(self, read_part: Callable[[], T], effect: str) -> T | None:
-        """Call `read_part`. In a stored policy an error is only a warning, since 0.2.0 stored anything under
-        `owner`.
-        """
+        """Call `read_part`. In a stored policy an error is only a warning: 0.2.0 stored anything under `owner`."""
         try:
             return read_part()
         except Invalid as invalid:
@@ -213,13 +204,11 @@ class _Reader:
     def _owner(self, table: TomlTable, path: KeyPath) -> Owner:
         """Parse an [[owner]]. An entry with unknown keys still reserves what it names, but grants it to nobody."""
         self._check_no_default(table, path)
-        by, effect = table.get("by"), "the entry grants nothing"
+        by, by_path, effect = table.get("by"), (*path, "by"), "the entry grants nothing"
         if not isinstance(by, dict):
-            raise self._invalid(
-                (*path, "by"), 'an owner needs by = { host = "db-*", user = "postgres" }, or one of them'
-            )
+            raise self._invalid(by_path, 'an owner needs by = { host = "db-*", user = "postgres" }, or one of them')
         has_unknown_keys = self._warn_of_unknown_keys(table, path, _OWNER_KEYS, effect)
-        has_unknown_keys |= self._warn_of_unknown_keys(by, (*path, "by"), _BY_KEYS, effect)
+        has_unknown_keys |= self._warn_of_unknown_keys(by, by_path, _BY_KEYS, effect)
         if isinstance(name := table.get("name"), str) and app_tags.split(name)[1]:
             hint = f"write tag = {values.format_value(f'{app_tags.PART}={name}')}"
             raise self._invalid((*path, "name"), f"{values.format_value(name)} is a part of an application: {hint}")
@@ -227,9 +216,7 @@ class _Reader:
         gateway = bool(self._optional_value(table, (*path, "gateway"), values.flag))
         if not (claimed.names or claimed.networks or claimed.tags or gateway or has_unknown_keys):
             raise self._invalid(path, "this owner covers nothing: give it a name, ip or tag, or gateway = true")
-        grantees = (
-            None if has_unknown_keys else self._tolerated(partial(self._grantees, by, (*path, "by"), gateway), effect)
-        )
+        grantees = None if has_unknown_keys else self._tolerated(partial(self._grantees, by, by_path, gateway), effect)
         return Owner(claimed.names, claimed.networks, claimed.tags, gateway, grantees, self._position(path)[0])
 
     def _grantees(self, table: TomlTable, path: KeyPath, gateway: bool) -> Selector:
@@ -254,15 +241,8 @@ class _Reader:
             return None
         self._selectors.setdefault(client, self._position((*path, "from")))
         self._selectors.setdefault(server, self._position((*path, "to")))
-        return Rule(
-            client,
-            server,
-            ports,
-            protocols[0] if len(set(protocols)) == 1 else 0,
-            action,
-            self._position(path)[0],
-            name,
-        )
+        protocol = protocols[0] if len(set(protocols)) == 1 else 0  # 0 means any
+        return Rule(client, server, ports, protocol, action, self._position(path)[0], name)
 
     def _test(self, table: TomlTable, path: KeyPath) -> Expectation:
         action = self._action(table, (*path, "expect"))
@@ -271,9 +251,8 @@ class _Reader:
         ports, protocols = self._ports(table, path)
         if not ports or any(first != last for first, last in ports):
             raise self._invalid((*path, "to", "port"), "a test needs a port, and no range: write to = { port = 80 }")
-        return Expectation(
-            client, server, [port for port, _ in ports], protocols or [TCP], action, self._position(path)
-        )
+        single_ports = [port for port, _ in ports]
+        return Expectation(client, server, single_ports, protocols or [TCP], action, self._position(path))
 
     def _action(self, table: TomlTable, path: KeyPath) -> str:
         action = self._optional_value(table, path, partial(values.choice, _ACTIONS))
@@ -298,9 +277,8 @@ class _Reader:
         if selector.outside and (selector.names or selector.tags or selector.users or selector.hosts):
             raise self._invalid(path, "what is outside has no name, tag, user or host: select it by ip")
         for key in (key for key, _ in selector.tags if is_group_typo(key)):
-            self._warnings.append(
-                Problem(*self._position((*path, "tag")), f"the tag's key is {key!r}: did you mean group?")
-            )
+            text = f"the tag's key is {key!r}: did you mean group?"
+            self._warnings.append(Problem(*self._position((*path, "tag")), text))
         return selector
 
     def _party(self, table: TomlTable, path: KeyPath) -> Party:
@@ -319,12 +297,10 @@ class _Reader:
             single("name", stated.names, ""),
             address,
             tuple(sorted(stated.tags)),
-            single("user", [user for user in stated.users if isinstance(user, int)], -1),
+            single("user", [user for user in stated.users if isinstance(user, int)], NO_UID),
             single("user", [user for user in stated.users if isinstance(user, str)], ""),
             single("host", stated.hosts, ""),
         )
-
-    # structure ------------------------------------------------------------------------------------
 
     def _tables(self, top: TomlTable, key: str) -> list[TomlTable]:
         tables = top.get(key, [])

@@ -1,4 +1,4 @@
-"""Reviews a parsed policy: runs its tests, finds rules that match nothing, and compares it with an older one. Pure."""
+"""Reviews a parsed policy: runs its tests, finds rules that match nothing, and compares it with an older one."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, NamedTuple, TypeVar
 from appswitch.model.policy.document.reader import PolicyDocument, Problem
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.owners import NO_OWNERS
-from appswitch.model.policy.party import Party
+from appswitch.model.policy.party import NO_UID, Party
 from appswitch.model.policy.rule_index import RuleIndex, compile_rules
 from appswitch.model.policy.rules import ALLOW, AUDIT, DENY, EVERYBODY, Rule, Selector, glob_match
 from appswitch.model.policy.verdict import Policy, decide
@@ -35,7 +35,7 @@ def failed_tests(document: PolicyDocument) -> Iterator[Problem]:
     policy = document.policy("this policy")
     rules_only = policy._replace(owners=NO_OWNERS)
     for test in document.tests:
-        stated = [side for side in (test.client, test.server) if side.host or side.user or side.uid != -1]
+        stated = [side for side in (test.client, test.server) if side.host or side.user or side.uid != NO_UID]
         denial = next(filter(None, map(policy.owners.refusal, stated)), None)
         for port, protocol in product(test.ports, test.protocols):
             verdict = denial or decide(rules_only, test.client, test.server, port, protocol)
@@ -56,9 +56,7 @@ def changes(
 
 def unmatched_selectors(document: PolicyDocument, programs: Iterable[Party]) -> Iterator[Problem]:
     """Yield a problem for each selector that matches none of the running `programs`."""
-    unmatched = {
-        side: position for side, position in document.selectors.items() if not side.outside and side != EVERYBODY
-    }
+    unmatched = {side: at for side, at in document.selectors.items() if not side.outside and side != EVERYBODY}
     index = RuleIndex(compile_rules([Rule(selector, EVERYBODY, (), 0, ALLOW, 0) for selector in unmatched]))
     for party in programs:
         for rule in index.candidates(party, party, 0):
@@ -76,9 +74,8 @@ def shadowed_rules(document: PolicyDocument) -> Iterator[Problem]:
         lines = set()
         for part in _split_rule(rule):
             port = part.ports[0][0] if part.ports else 0
-            earlier = takewhile(
-                rule.__ne__, index.candidates(_example_party(part.client), _example_party(part.server), port)
-            )
+            candidates = index.candidates(_example_party(part.client), _example_party(part.server), port)
+            earlier = takewhile(rule.__ne__, candidates)
             covering = next((other for other in islice(earlier, _MAX_COMPARED) if _covers(other, part)), None)
             if covering is None:
                 break
@@ -89,9 +86,7 @@ def shadowed_rules(document: PolicyDocument) -> Iterator[Problem]:
 
 
 def _split_rule(rule: Rule) -> Iterator[Rule]:
-    """Split a rule into equivalent rules with at most one name per side and one port range, unless there are too
-    many.
-    """
+    """Split a rule into equivalent ones with at most one name per side and one port range, up to _MAX_PARTS."""
     lists: list[tuple[Any, ...]] = [rule.client.names, rule.server.names, rule.ports]
     if prod(len(items) or 1 for items in lists) > _MAX_PARTS:
         yield rule
@@ -107,7 +102,7 @@ def _example_party(selector: Selector) -> Party:
         next(iter(selector.names), ""),
         next((first for first, _ in selector.networks), b""),
         selector.tags,
-        next((user for user in selector.users if isinstance(user, int)), -1),
+        next((user for user in selector.users if isinstance(user, int)), NO_UID),
         next((user for user in selector.users if isinstance(user, str)), ""),
         next(iter(selector.hosts), ""),
     )

@@ -1,4 +1,4 @@
-"""Chooses the selectors (`from` and `to`) of a policy that `suggest.py` generates. Pure.
+"""Chooses the selectors (`from` and `to`) of a policy that `suggest.py` generates.
 
 A flow record knows a program only by name or address. Where these do not last, as for pods, its tags are used.
 """

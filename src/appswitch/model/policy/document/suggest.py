@@ -1,4 +1,4 @@
-"""Generates the text of a default-deny policy that allows the observed flows, for `appswitch policy suggest`. Pure."""
+"""Generates the text of a default-deny policy that allows the observed flows, for `appswitch policy suggest`."""
 
 from __future__ import annotations
 
@@ -96,9 +96,8 @@ def _rule_keys(flow: ObservedFlow, sides: SideChooser) -> list[tuple[Side, Side,
     """Return each (client, server, protocol) that a rule needs to allow a flow, or none if it cannot be expressed."""
     if flow.protocol not in PROTOCOLS or not 0 < flow.port < 65536:
         return []
-    clients, servers = (
-        _outside_sides(peer.label) if peer.outside else sides.for_label(peer.label) for peer in flow[:2]
-    )
+    ends = flow.client, flow.server
+    clients, servers = (_outside_sides(end.label) if end.outside else sides.for_label(end.label) for end in ends)
     return list(product(clients, servers, [flow.protocol]))
 
 

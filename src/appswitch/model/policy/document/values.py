@@ -1,6 +1,4 @@
-"""Parsers for the single values in a policy. Each raises ValueError with a message that shows the correct form.
-Pure.
-"""
+"""Parsers for the single values in a policy. Each raises ValueError with a message that shows the correct form."""
 
 from __future__ import annotations
 
