@@ -77,7 +77,7 @@ class Cluster:
         return int(self.link()["stats64"]["tx"]["bytes"])
 
     def describe(self) -> dict[str, str]:
-        is_userspace = wireguard.WireGuardDevice(self.device, tunnel.NETWORK).is_userspace
+        is_userspace = os.path.exists(f"/var/run/wireguard/{self.device}.sock")
         return {
             report.WIREGUARD: _version("wireguard-go", "--version") if is_userspace else report.KERNEL,
             report.MTU: str(self.link()["mtu"]),

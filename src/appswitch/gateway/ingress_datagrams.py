@@ -25,7 +25,7 @@ from appswitch.model.exposure import server_address
 from appswitch.model.flow import to_instance
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import outsider
-from appswitch.model.routing.affinity import must_leave
+from appswitch.model.routing.balance import must_leave
 from appswitch.model.routing.egress import is_local
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN

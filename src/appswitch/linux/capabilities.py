@@ -27,7 +27,7 @@ def has(tid: int, capability: int, sock: int) -> bool:
     uid, creator_uid = int(status[b"Uid"].split()[1]), -1
     try:
         while not os.path.samestat(os.fstat(user_ns), thread_ns):
-            creator_uid = _owner_uid(user_ns)
+            creator_uid = int.from_bytes(fcntl.ioctl(user_ns, _NS_GET_OWNER_UID, bytes(4)), "little")
             user_ns = _step_to(user_ns, _NS_GET_PARENT)
     except OSError:
         return False  # the thread's user namespace is not an ancestor of the socket's
@@ -59,9 +59,3 @@ def _step_to(namespace: int, request: int) -> int:
         return fcntl.ioctl(namespace, request)
     finally:
         os.close(namespace)
-
-
-def _owner_uid(namespace: int) -> int:
-    uid = bytearray(4)
-    fcntl.ioctl(namespace, _NS_GET_OWNER_UID, uid)
-    return int.from_bytes(uid, "little")

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 import time
+from contextlib import suppress
 from typing import NamedTuple
 
 _NAME = "appswitch"
@@ -44,7 +45,7 @@ class ControlGroup(NamedTuple):
 
 def own() -> ControlGroup | None:
     """Return this process's control group, or None if no cgroup v2 hierarchy is visible."""
-    try:
+    with suppress(OSError):
         with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as groups:
             path = next((line[3:].rstrip("\n") for line in groups if line.startswith("0::")), None)
         with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as mounts:
@@ -54,8 +55,6 @@ def own() -> ControlGroup | None:
                     top, mount = fields[3].rstrip("/"), fields[4]
                     if path.startswith(f"{top}/"):
                         return ControlGroup(mount, path[len(top) :])
-    except OSError:
-        pass
     return None
 
 
@@ -80,12 +79,9 @@ def directory_name(run_dir: str) -> str:
 def has_own(group: ControlGroup, run_dir: str) -> bool:
     """Return whether the switch of `run_dir` has a populated group of its own outside `group`."""
     for ancestor in group.ancestors():
-        try:
-            with open(f"{ancestor}/{directory_name(run_dir)}/cgroup.procs", "rb") as processes:
-                if processes.read(1):
-                    return True
-        except OSError:
-            continue
+        with suppress(OSError), open(f"{ancestor}/{directory_name(run_dir)}/cgroup.procs", "rb") as processes:
+            if processes.read(1):
+                return True
     return False
 
 
@@ -95,7 +91,7 @@ def leave_and_remove(run_dir: str) -> None:
     if group is None:
         return
     if os.path.basename(group.path) != directory_name(run_dir):
-        for ancestor in group.ancestors():  # an earlier switch's group, in which its tracers stayed
+        for ancestor in group.ancestors():  # an earlier switch's group, which its ptrace helpers kept alive
             _remove(f"{ancestor}/{directory_name(run_dir)}")
         return
     directory = group.mount + group.path

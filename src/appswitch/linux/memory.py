@@ -24,10 +24,9 @@ def groups(cgroup_file: str = "/proc/self/cgroup", cgroup_root: str = _CGROUP_RO
     except OSError:
         return []
     path = next((line[3:] for line in lines if line.startswith("0::")), "/")
-    chain = [Path(cgroup_root, path.lstrip("/"))]
-    while chain[-1] != Path(cgroup_root) and chain[-1] != chain[-1].parent:
-        chain.append(chain[-1].parent)
-    return [str(group) for group in chain if (group / "memory.max").exists()]
+    own = Path(path.lstrip("/"))
+    directories = (Path(cgroup_root, group) for group in (own, *own.parents))
+    return [str(directory) for directory in directories if (directory / "memory.max").exists()]
 
 
 def headrooms(directories: list[str], meminfo_file: str = "/proc/meminfo") -> Iterator[Headroom]:
@@ -43,7 +42,7 @@ def headrooms(directories: list[str], meminfo_file: str = "/proc/meminfo") -> It
             if limit == "max":
                 continue
             used = int(_read(f"{directory}/memory.current"))
-            if used > int(limit) // 2:
+            if used > int(limit) // 2:  # below that, there is room enough without reading memory.stat
                 stat = _read_counters(f"{directory}/memory.stat", " ")
                 used -= sum(stat.get(name, 0) for name in ("active_file", "inactive_file", "slab_reclaimable"))
             yield Headroom(int(limit), max(0, int(limit) - used))

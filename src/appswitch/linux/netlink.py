@@ -189,14 +189,7 @@ def query(kind: int, flags: int, request: bytes) -> Iterator[bytes]:
                 return
 
 
-class Requests:
-    """A destination for requests: the kernel (`RouteSocket`) or a list (`Batch`)."""
-
-    def ask(self, *messages: Message) -> None:
-        raise NotImplementedError
-
-
-class Batch(Requests):
+class Batch:
     """Collects requests that another process will send."""
 
     def __init__(self) -> None:
@@ -211,7 +204,7 @@ def datagram(messages: Iterable[Message]) -> bytes:
     return b"".join(frames.pack(*message, number) for number, message in enumerate(messages))
 
 
-class RouteSocket(Requests):
+class RouteSocket:
     """A NETLINK_ROUTE socket. It acts on the network namespace in which it was opened.
 
     With `watch`, it also receives link notifications, which `wait_until_running` needs.
@@ -265,3 +258,7 @@ class RouteSocket(Requests):
                 if flags & _RUNNING == _RUNNING:
                     self._running.add(index)
         return answers
+
+
+#: A destination for requests: the kernel, or a list of them.
+Requests = RouteSocket | Batch

@@ -73,12 +73,10 @@ def inode(description: bytes) -> int:
 
 def system_call(tid: int) -> int:
     """Return the number of the system call that a thread is in, or -1 if it is in none or cannot be inspected."""
-    try:
-        with open(f"/proc/{tid}/syscall", "rb") as file:
-            field = file.read().split()[0]
-            return int(field) if field.isdigit() else -1
-    except OSError:
-        return -1
+    with suppress(OSError), open(f"/proc/{tid}/syscall", "rb") as file:
+        if (field := file.read().split()[0]).isdigit():
+            return int(field)
+    return -1
 
 
 class BlockedSyscall(NamedTuple):

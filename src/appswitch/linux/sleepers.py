@@ -1,4 +1,4 @@
-"""Finds the threads that are blocked on a descriptor. They keep waiting on the old file if the worker replaces it."""
+"""Finds a process's threads that are blocked on a descriptor. If it is replaced, they keep waiting on the old file."""
 
 from __future__ import annotations
 

@@ -86,7 +86,6 @@ class WireGuardDevice:
 
     def __init__(self, name: str, network: str) -> None:
         self.name, self._network = name, ipaddress.IPv4Network(network)
-        self._socket = f"/var/run/wireguard/{name}.sock"
 
     @property
     def exists(self) -> bool:
@@ -94,10 +93,6 @@ class WireGuardDevice:
             return bool(socket.if_nametoindex(self.name))
         except OSError:
             return False
-
-    @property
-    def is_userspace(self) -> bool:
-        return os.path.exists(self._socket)
 
     def is_intact(self, address: str, mtu: int) -> bool:
         """Return whether `start` would have nothing to repair. This starts no subprocess."""
@@ -187,7 +182,7 @@ class WireGuardDevice:
         if has_rules:
             _run("nft", "delete", "table", "ip", self.name)
         with suppress(OSError):
-            os.unlink(self._socket)
+            os.unlink(f"/var/run/wireguard/{self.name}.sock")  # wireguard-go's control socket
 
     def _configure(self, text: str) -> None:
         _run("wg", "addconf", self.name, "/proc/self/fd/0", text=text)

@@ -1,4 +1,7 @@
-"""The flow record, which `appswitch flows` lists: the outcome of one connect() or of one UDP conversation."""
+"""The flow record, which `appswitch flows` lists: the outcome of one connect() or of one UDP conversation.
+
+An *instance* (`row`) is one listener of a service. A *part* is one entry of an application file, such as `shop/api`.
+"""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
 """`--open`: serves a program's port as http://NAME.localhost on the host's loopback.
 
-This module parses the option, and selects the listener that gets a client. `http_host.py` finds the NAME in a request.
+This module parses the option, and selects the listener (`row`) that gets a client. `opening_http.py` finds the NAME.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 """`--expose … --at`: decides which service gets each port of an ingress gateway. All hosts agree on this.
 
-Of the publications that a gateway allows, the one with the earliest logical timestamp (`stamp`) holds the port.
+An ingress gateway is a host that accepts outside clients for the cluster. A *publication* is a program's request for
+one of its ports. Of those that the gateway allows, the one with the earliest logical timestamp (`stamp`) gets the port.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The states of a service's instance. Each cause, such as a health check, sets a *mark*; the most severe one wins."""
+"""The states of an instance, which is one listener of a service.
+
+Several *causes* can impose a state: a health check, a drain, or the accept queue. Each sets a `Mark`, which is a state
+with its reason. The most severe one wins.
+"""
 
 from __future__ import annotations
 
@@ -21,8 +25,10 @@ DOWN = "down"
 DENIED = "denied"
 
 HEALTHY = frozenset({UP, SLOW, STALLED})
+#: The states of an instance whose health check does not pass.
+FAILING = frozenset({STARTING, UNHEALTHY})
 #: Instances in these states may get new connections.
-OPEN = HEALTHY | {STARTING, UNHEALTHY}
+OPEN = HEALTHY | FAILING
 _BY_SEVERITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
 
 #: The causes that affect all instances of a program.
@@ -38,8 +44,8 @@ class Mark(NamedTuple):
     """The state that one cause imposes, and its reason. The other fields apply to a program that is being stopped.
 
     Its connections are awaited until `until` (monotonic clock). With `signal`, it then gets SIGTERM, and has `grace`
-    seconds, until `overdue_at`, to stop its own children. `original` and `signalled` save the progress for a restarted
-    supervisor (supervisor.stop_order). `refusing` means that its ports for other hosts accept no more connections.
+    seconds, until `overdue_at`, to stop its own children. `original` and `signalled` list processes, so that the stop
+    resumes after a restart. `refusing` means that its ports for other hosts accept no more connections.
     """
 
     state: str

@@ -8,6 +8,7 @@ from appswitch.model.policy.party import Party
 
 #: The tunnel's network. RFC 1112 reserves it, so no real network uses it, but Linux routes it like any other.
 FIRST_OCTET, NETWORK = 247, "247.0.0.0/8"
+#: How messages to the user name the tunnel's devices.
 DEVICES = "the devices appswitch* (in iptables: appswitch+)"
 _PREFIX = f"{FIRST_OCTET}."
 _HOST_COUNT = (1 << 24) - 2

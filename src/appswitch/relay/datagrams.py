@@ -26,7 +26,7 @@ from appswitch.model.identity import Tags, vip_behind
 from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
-from appswitch.model.routing.affinity import must_leave, undrained
+from appswitch.model.routing.balance import must_leave, undrained
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse
 from appswitch.model.service import UDP, PeerEndpoint, Service

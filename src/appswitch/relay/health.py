@@ -9,7 +9,7 @@ import select
 from collections.abc import Mapping
 
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model.routing.affinity import FAILING
+from appswitch.model.states import FAILING
 from appswitch.model.states import CHECK
 from appswitch.relay.conntrack import FlowTable, Owner
 from appswitch.relay.offload.offload import Offload

@@ -16,7 +16,7 @@ from appswitch.control.client import ControlConnection
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
-from appswitch.model.http_host import MAX_HEAD
+from appswitch.model.opening_http import MAX_HEAD
 from appswitch.trap.inbound.opened_arrivals import MAX_WAITING, TIMEOUT
 from support import modes
 from support.program import DEADLINE, wait_until

@@ -168,3 +168,12 @@ def test_sources_are_loopback_exactly_when_destinations_are(destination):
     found = resolve(who(destination), destination, 80, [row(bound=destination)], Access())
     if isinstance(found, Reach):
         assert is_loopback(found.source) == is_loopback(found.destination)
+
+
+def test_udp_leaves_only_a_failing_instance_and_stays_with_a_drained_one():
+    up, failing, drained = (row(state=state) for state in ("up", "unhealthy", "draining"))
+    assert balance.must_leave(failing, [failing, up])
+    assert not balance.must_leave(failing, [failing])
+    assert not balance.must_leave(drained, [up])
+    assert balance.undrained([failing, drained], lambda _: True) == [failing, up]
+    assert balance.undrained([drained], lambda _: False) == [drained]

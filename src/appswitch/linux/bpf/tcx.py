@@ -85,6 +85,7 @@ def check_support() -> None:
 def _attached(ifindex: int, direction: int) -> list[int]:
     """Return new descriptors for the programs that are attached to a device."""
     ids = ctypes.create_string_buffer(4 * _MAX_ATTACHED)
+    # BPF_PROG_QUERY: the device, the direction, and the array for the IDs. The kernel updates its length, at offset 24.
     query = to_buffer(struct.pack("=II8xQI36x", ifindex, direction, ctypes.addressof(ids), _MAX_ATTACHED))
     bpf(_PROG_QUERY, query)
     (count,) = struct.unpack_from("=I", query, 24)

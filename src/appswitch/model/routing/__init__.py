@@ -5,5 +5,5 @@
 gathers its inputs. Workers, the relay, the kernel generator and `appswitch resolve` only execute or print the result.
 
 Two choices differ from one connection to the next, so they are not part of the decision, which is cached: `cluster_ip`
-translates a Kubernetes ClusterIP to an endpoint, and `balance` and `affinity` pick among instances.
+translates a Kubernetes ClusterIP to an endpoint, and `balance` picks among instances.
 """

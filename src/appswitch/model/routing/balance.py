@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import math
 from bisect import bisect
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterable, Sequence
+from dataclasses import replace
 from functools import lru_cache
 from hashlib import blake2b
 from itertools import accumulate, count
@@ -16,7 +17,7 @@ from random import Random
 
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.service import Service
-from appswitch.model.states import HEALTHY, OPEN, SLOW, STALLED
+from appswitch.model.states import FAILING, HEALTHY, OPEN, SLOW, STALLED, UP
 
 ROUND_ROBIN, RANDOM, SPREAD, LEAST_CONNECTIONS, HASH = METHODS = ProgramSpec.balance.choices
 #: These methods prefer this host's instances.
@@ -35,6 +36,16 @@ def method(instances: Sequence[Service]) -> str:
 def usable(instances: Sequence[Service]) -> list[Service]:
     """Return the healthy instances or, if there are none, all that are not drained."""
     return [row for row in instances if row.state in HEALTHY] or [row for row in instances if row.state in OPEN]
+
+
+def must_leave(row: Service, others: Iterable[Service]) -> bool:
+    """Return whether UDP fails over: `row` is failing, and the client may reach a healthy instance among `others`."""
+    return row.state in FAILING and any(other.state in HEALTHY for other in others)
+
+
+def undrained(rows: Iterable[Service], is_pinned: Callable[[Service], bool]) -> list[Service]:
+    """Return the rows with a UDP conversation's own (pinned) instance as up if it is drained, so that it can stay."""
+    return [replace(row, state=UP) if row.state not in OPEN and is_pinned(row) else row for row in rows]
 
 
 def endpoint(row: Service) -> str:

@@ -1,4 +1,7 @@
-"""The possible results of `route.route`, which decides where a connection or a UDP conversation goes."""
+"""The possible results of `route.route`, which decides where a connection or a UDP conversation goes.
+
+An instance (`Service`) is one listener of a service. A `Party` is a client as policy rules see it.
+"""
 
 from __future__ import annotations
 

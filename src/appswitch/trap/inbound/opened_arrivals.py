@@ -14,10 +14,10 @@ from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL
 from typing import NamedTuple
 
 from appswitch.linux.view import view
-from appswitch.model import http_errors, opening
+from appswitch.model import opening_http, opening
 from appswitch.model.address import pack
-from appswitch.model.http_errors import HttpError
-from appswitch.model.http_host import MAX_HEAD, BadRequest, host_of
+from appswitch.model.opening_http import HttpError
+from appswitch.model.opening_http import MAX_HEAD, BadRequest, host_of
 from appswitch.model.opening import Opening
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
@@ -158,18 +158,18 @@ class OpenedArrivals:
     def _route(self, client: _Client) -> None:
         names, name = self._names_at(client.host_port), client.host.removesuffix(opening.SUFFIX)
         if name == client.host or name not in names:
-            self._refuse(client, http_errors.unknown_host(client.host, client.host_port, names))
+            self._refuse(client, opening_http.unknown_host(client.host, client.host_port, names))
             return
         rows = self._listeners(names[name])
         allowed = self._worker.flows.admit_outsider(client.address, rows)
         if rows and not allowed:
-            self._refuse(client, http_errors.denied(name))
+            self._refuse(client, opening_http.denied(name))
             return
         full = self._deliver(client, allowed)
         if full is None:
             self._leave(client)
         elif not full:
-            self._refuse(client, http_errors.not_listening(name, (target.opening.port for target in names[name])))
+            self._refuse(client, opening_http.not_listening(name, (target.opening.port for target in names[name])))
         else:
             if client not in self._queued:
                 self._enter(self._queued, client, lambda expired: self._refuse(expired, self._overloaded(expired)))
@@ -197,7 +197,7 @@ class OpenedArrivals:
 
     @staticmethod
     def _overloaded(client: _Client) -> HttpError:
-        return http_errors.overloaded(client.host.removesuffix(opening.SUFFIX))
+        return opening_http.overloaded(client.host.removesuffix(opening.SUFFIX))
 
     # errors -----------------------------------------------------------------------------------------
 
