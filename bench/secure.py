@@ -16,7 +16,6 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
-from appswitch.linux import wireguard
 from appswitch.model import tunnel
 from appswitch.trust import certificates
 from appswitch.trust.signing import Signer

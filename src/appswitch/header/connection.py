@@ -150,7 +150,8 @@ def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: 
     header = Header(client, client_port, server, server_port, pairs, instance, epoch, sender, counter, party)
     is_engine_address = sandbox is not None and sandbox.attachment(server) is not None
     private = sandbox is not None and sandbox.private and is_loopback(server)
-    if instance != row.instance or private or not may_deliver(row, client, server, server_port, party, is_engine_address):
+    is_for_row = instance == row.instance and not private
+    if not (is_for_row and may_deliver(row, client, server, server_port, party, is_engine_address)):
         raise Misdirected("a header for another service or instance")
     if epoch != row.epoch:
         raise Stale("a stale header for an earlier listener")

@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import NamedTuple
 
-from appswitch.model.address import OWN_LINK, is_any, is_loopback, is_v4, loopback_like, pack, show, unpack
+from appswitch.model.address import OWN_LINK, is_any, is_loopback, loopback_like, pack, show, unpack
 from appswitch.model.identity import Identity, Refusal
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN

@@ -71,7 +71,7 @@ def best_listeners(rows: Iterable[Service], client: bytes) -> list[Service]:
     """Return each program's best listeners: those that the client would reach natively, else the other family's."""
 
     def rank(row: Service) -> tuple[bool, bool, int]:
-        return row.accepts_address(loopback_like(client)), row.bound != row.vip, row.specificity
+        return row.accepts(loopback_like(client)), row.bound != row.vip, row.specificity
 
     ranked = [(rank(row), row) for row in rows]
     best = {row.program: value for value, row in sorted(ranked, key=lambda pair: pair[0])}

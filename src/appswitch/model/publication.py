@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
-from appswitch.model.address import is_any, is_loopback, is_v4, pack, unpack
+from appswitch.model.address import is_loopback, pack, unpack
 from appswitch.model.exposure import parse as parse_exposure
 from appswitch.model.gateway import Gateway
 from appswitch.model.identity import Refusal

@@ -89,7 +89,7 @@ class Service:
         """Whether only programs with its virtual IP can reach it: it is on loopback, or has no identity."""
         return self.alone or is_loopback(self.bound)
 
-    def accepts_address(self, destination: bytes) -> bool:
+    def accepts(self, destination: bytes) -> bool:
         """Return whether a connection to this address would arrive at this listener, by the rules of bind(2)."""
         if not is_any(self.bound):
             return self.bound == destination

@@ -64,8 +64,8 @@ class TrafficLoad:
         """Parse the result of `packed`. Raises ValueError or TypeError if it is malformed."""
         match packed:
             case [int(connects), float(connect_rate), int(refusals), float(refusal_rate), int(opened), reason, setups]:
-                is_valid = isinstance(reason, str | None) and isinstance(setups, list)
-                if is_valid and math.isfinite(connect_rate + refusal_rate):
+                has_finite_rates = math.isfinite(connect_rate + refusal_rate)
+                if has_finite_rates and isinstance(reason, str | None) and isinstance(setups, list):
                     histogram = Counter({int(time): int(count) for time, count in setups})
                     return cls(connects, connect_rate, refusals, refusal_rate, opened, reason, histogram)
         raise ValueError("the load is malformed")

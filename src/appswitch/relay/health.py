@@ -9,8 +9,7 @@ import select
 from collections.abc import Mapping
 
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model.states import FAILING
-from appswitch.model.states import CHECK
+from appswitch.model.states import CHECK, FAILING
 from appswitch.relay.conntrack import FlowTable, Owner
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.program import RelayProgram

@@ -81,4 +81,4 @@ class ListenerQueries:
 def listens(table: Table, destination: bytes, port: int) -> bool:
     """Return whether this host has a listener at this address and port that other programs may connect to."""
     rows, _ = table.lookup(vip_behind(destination), port, TCP)
-    return any(not row.remote and not row.own_only and row.state in OPEN and row.accepts_address(destination) for row in rows)
+    return any(not row.remote and not row.own_only and row.state in OPEN and row.accepts(destination) for row in rows)

@@ -50,7 +50,8 @@ class ConversationRecorder:
             self._outcomes.add(self._flow(program, packet).denied("the policy of the server's host"))
         elif reason is Reason.PORT:
             assert program.identity is not None
-            rows, _ = self._table.lookup(vip_and_destination(program.identity, table_form(packet.destination))[0], packet.port, UDP)
+            vip, _ = vip_and_destination(program.identity, table_form(packet.destination))
+            rows, _ = self._table.lookup(vip, packet.port, UDP)
             flow = self._flow(program, packet).to_part(rows[0].label if rows else None)
             self._outcomes.add(flow.refused(refusal_reason(rows)))
         else:

@@ -22,10 +22,10 @@ from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing import balance
-from appswitch.model.states import FAILING
 from appswitch.model.routing.resolve import may_deliver
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import UDP, PeerEndpoint, Service, program_of
+from appswitch.model.states import FAILING
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.conntrack import FlowTable, Hop, Rewrite, free_port

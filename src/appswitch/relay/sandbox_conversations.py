@@ -85,7 +85,8 @@ class SandboxConversations:
 
     def begin(self, program: RelayProgram, packet: Packet, key: bytes, lookup: Lookup, now: float) -> Hop | None:
         """Start a conversation with `lookup.target`. On failure, notify the program and return None."""
-        identity, address, own_sandbox, target = program.caller.identity, lookup.address, lookup.caller_sandbox, lookup.target
+        identity, address = program.caller.identity, lookup.address
+        own_sandbox, target = lookup.caller_sandbox, lookup.target
         assert target is not None
         source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         source = None if target.host else sandbox.direct_source(identity, own_sandbox, target, address)

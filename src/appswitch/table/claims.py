@@ -1,6 +1,6 @@
 """Stores the *claims* of all hosts in the service table. A claim says that a user's program has a name and virtual IP.
 
-Claims to one address can conflict. On each change, `model.virtual_ip.settle` *admits* the earliest, by logical timestamp
+Claims to one address can conflict. On each change, `virtual_ip.settle` *admits* the earliest, by logical timestamp
 (*stamp*), and *bars* those in conflict with it. The result is stored too, so that a reader needs only one lookup:
 
     claims    virtual IP + host ID -> [host, [[name, uid, derived, open, stamp], ...]]
@@ -15,8 +15,8 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim
+from appswitch.model.virtual_ip import settle
 from appswitch.table.codec import OWN_HOST_ID, host_id, pack, unpack
 from appswitch.table.generations import Generations
 from appswitch.table.writing import TableWriter

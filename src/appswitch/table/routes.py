@@ -59,7 +59,7 @@ class Routes:
                 rows=[row for row in filter(is_live, rows) if table.sandboxes.owns(destination.target, row)]
             )
         decision = self.decide(caller, destination, access)
-        if destination.known:
+        if destination.is_vip:
             return decision, Dependencies((vip,))
         addresses = [vip]
         if caller.container is not None:
@@ -69,7 +69,7 @@ class Routes:
         dependencies = Dependencies(None if caller.egress == "gateway" else addresses, destination.virtual)
         if (
             destination.target is None
-            and cluster_ip.applies_to(destination.own)
+            and cluster_ip.applies_to(destination.caller_sandbox)
             and (service := table.cluster_ips.get(address, port))
         ):
             return Translate(service, decision), dependencies  # a Kubernetes ClusterIP: the caller picks an endpoint

@@ -174,7 +174,7 @@ class Table:
     ) -> tuple[list[Service], bool]:
         """Return the instances at a virtual IP and port, this host's first, and whether any program has that IP.
 
-        Instances whose claim to the IP is barred (model.virtual_ip) are visible only to clients with the same claim. `more`
+        Instances whose claim to the IP is barred (`claims.py`) are visible only to clients with the same claim. `more`
         has local instances that are not in the table but must be treated as if they were.
         """
         prefix = service_prefix(vip, port, proto)

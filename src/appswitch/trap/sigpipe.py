@@ -11,8 +11,8 @@ from dataclasses import replace
 from functools import lru_cache
 from socket import SOCK_CLOEXEC
 
-from appswitch.linux.seccomp import Call
 from appswitch.linux.procfs import Dispositions, dispositions
+from appswitch.linux.seccomp import Call
 from appswitch.trap import options
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener

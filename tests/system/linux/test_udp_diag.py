@@ -30,7 +30,9 @@ def test_any_query_notices_a_destroyed_socket(question: str) -> None:
 
 def failing(*codes: int) -> Mock:
     """A socket whose reads fail with these errors. One more read fails the test."""
-    return Mock(recv=Mock(side_effect=[*(OSError(code, os.strerror(code)) for code in codes), AssertionError("retried")]))
+    return Mock(
+        recv=Mock(side_effect=[*(OSError(code, os.strerror(code)) for code in codes), AssertionError("retried")])
+    )
 
 
 @pytest.mark.parametrize("codes", [[errno.EBADF], [errno.EAGAIN, errno.EBADF]], ids=["notifications", "replies"])

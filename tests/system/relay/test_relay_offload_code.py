@@ -58,7 +58,9 @@ class Place:
         self.kind, self.addresses = kind, {4: address4, 6: address6}
         self.namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
         self.diag = Diag()
-        missing = [features.TUN] * bool(device.LINK_HEADER_SIZE[kind]) + [features.VNET] * (not device.has_vnet_header(kind))
+        missing = [features.TUN] * bool(device.LINK_HEADER_SIZE[kind]) + [features.VNET] * (
+            not device.has_vnet_header(kind)
+        )
         features.leave_out(",".join(missing))
         made = device.open_device("as0")
         self.fd, self.index, self.end = made.fd, made.ifindex, 0

@@ -71,7 +71,7 @@ def test_hash_is_the_same_on_all_hosts_and_moves_few_clients() -> None:
 
 def test_a_failed_instances_share_is_spread_over_all_others() -> None:
     rows = [row(number, host="b") for number in range(3)]
-    assert Counter(picks(rows, 6, recently_failed={balance.endpoint(rows[0])})) == {1: 3, 2: 3}
+    assert Counter(picks(rows, 6, failed_peers={balance.endpoint(rows[0])})) == {1: 3, 2: 3}
 
 
 def test_one_connect_finds_out_whether_a_silent_host_is_back(tmp_path: Path) -> None:

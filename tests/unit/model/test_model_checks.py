@@ -4,13 +4,13 @@ import pytest
 
 from appswitch.model import identity, virtual_ip
 from appswitch.model.address import pack, unpack
-from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.policy import groups
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.routing.resolve import resolve
 from appswitch.model.service import Service
+from appswitch.model.virtual_ip import settle
 
 VIP = pack("10.0.0.1")
 

@@ -5,8 +5,8 @@ from dataclasses import replace
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim
+from appswitch.model.virtual_ip import settle
 
 VIP = b"\1" * 16
 CLAIMS = st.lists(

@@ -8,8 +8,8 @@ from appswitch.control import capabilities
 from appswitch.dns import message as m
 from appswitch.dns.answers import Forward, WithAliases, WithExpectedNames, decide
 from appswitch.model import opening_http
-from appswitch.model.opening_http import MAX_HEAD, BadRequest, host_of
 from appswitch.model.identity import Refusal
+from appswitch.model.opening_http import MAX_HEAD, BadRequest, host_of
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range, derived_vip
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import Registry
@@ -64,7 +64,9 @@ def test_the_result_does_not_depend_on_how_bytes_arrive():
 
 
 def test_a_long_list_of_urls_is_cut():
-    text = opening_http.unknown_host("localhost", 80, [f"n{index}" for index in range(opening_http.MAX_LISTED + 7)]).text
+    text = opening_http.unknown_host(
+        "localhost", 80, [f"n{index}" for index in range(opening_http.MAX_LISTED + 7)]
+    ).text
     assert (text.count("http://"), "and 7 more" in text) == (opening_http.MAX_LISTED, True)
 
 

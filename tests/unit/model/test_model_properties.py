@@ -214,7 +214,7 @@ def check_decision(client: Identity, destination: bytes, found: list[Service], *
             (own or row.state == "up")
             and groups.check(client.tags, row.tags).allowed
             and (own or not (row.alone or address.is_loopback(row.bound)))
-            and row.accepts_address(vip_and_destination(client, destination)[1])
+            and row.accepts(vip_and_destination(client, destination)[1])
         )
         assert (row in reached) == may
     if isinstance(decision, Reach):

@@ -4,9 +4,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.model.virtual_ip import settle
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import Service
+from appswitch.model.virtual_ip import settle
 from appswitch.table.store import Table
 
 VIP, OTHER = b"\1" * 16, b"\2" * 16

@@ -153,7 +153,7 @@ def resolve(
 ) -> Reach | ByEngine | Deny:
     """Decide a connection to an address of `target`. `rows` are the target's listeners at that port."""
     address, port = destination
-    rows = [row for row in rows if row.accepts_address(address)]
+    rows = [row for row in rows if row.accepts(address)]
     rows = [row for row in rows if row.specificity == max(other.specificity for other in rows)]
     party, server = access.party(client), access.party(rows[0]) if rows else target.party(access)
     verdict = access.verdict(party, server, port, protocol, routed=True)

@@ -49,7 +49,7 @@ def undrained(rows: Iterable[Service], is_pinned: Callable[[Service], bool]) -> 
 
 
 def endpoint(row: Service) -> str:
-    """Return the address and port at which other hosts reach the instance, as `recently_failed` lists them."""
+    """Return the address and port at which other hosts reach the instance, as `failed_peers` lists them."""
     return f"{row.real[0]} {row.real[1]}"
 
 
@@ -57,7 +57,7 @@ def order(
     instances: Sequence[Service],
     turn: int,
     random: Random,
-    recently_failed: Collection[str] = (),
+    failed_peers: Collection[str] = (),
     client: bytes = b"",
     connections: Connections | None = None,
     *,
@@ -65,8 +65,8 @@ def order(
 ) -> Sequence[Service]:
     """Return all usable instances: the chosen one first, and then the others in the order of failover.
 
-    `recently_failed` has host addresses and `endpoint`s. `client` is the address to hash. `connections` is called only
-    if the order depends on it. Without `prefer_local`, no method prefers this host's instances.
+    `failed_peers` has the host addresses and `endpoint`s that failed recently. `client` is the address to hash.
+    `connections` is called only if the order depends on it. Without `prefer_local`, no method prefers this host.
     """
     rows = usable(instances)
     if len(rows) < 2:
@@ -76,7 +76,7 @@ def order(
     tiers: dict[tuple[bool, bool, bool], list[Service]] = {}
     for row in rows:
         remote = row.host != ""
-        failed = remote and bool(recently_failed) and (row.real[0] in recently_failed or endpoint(row) in recently_failed)
+        failed = remote and bool(failed_peers) and (row.real[0] in failed_peers or endpoint(row) in failed_peers)
         tiers.setdefault((row.state == STALLED, failed, remote and local_first), []).append(row)
         by_connections = by_connections or row.state == SLOW  # round-robin would pile up clients in its queue
     ordered: list[Service] = []

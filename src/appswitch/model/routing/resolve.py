@@ -30,11 +30,11 @@ def vip_and_destination(client: Identity, destination: bytes) -> tuple[bytes, by
 def resolve(
     client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access
 ) -> Reach | Refuse | Deny:
-    """Decide a connection to a virtual IP. `rows` are all instances at that port of the IP from `vip_and_destination`."""
-    vip, visible_address = vip_and_destination(client, destination)
+    """Decide a connection to a virtual IP. `rows` are all its instances at that port."""
+    vip, visible = vip_and_destination(client, destination)
     is_own_vip = vip == client.vip
     instances = [
-        row for row in rows if row.accepts_address(visible_address) and (is_own_vip or (row.state in OPEN and not row.own_only))
+        row for row in rows if row.accepts(visible) and (is_own_vip or (row.state in OPEN and not row.own_only))
     ]
     if len(instances) > 1:
         instances = _most_specific(instances)
@@ -50,11 +50,11 @@ def resolve(
         allowed = balance.usable(allowed)
     allowed_ids = set(map(id, allowed))
     verdicts = [verdict for row, verdict in zip(instances, verdicts, strict=True) if id(row) in allowed_ids]
-    source = visible_address if is_own_vip else client.source_for(visible_address)
-    if is_loopback(visible_address):
-        source = loopback_like(visible_address)  # Linux uses the source 127.0.0.1 for all of 127/8
+    source = visible if is_own_vip else client.source_for(visible)
+    if is_loopback(visible):
+        source = loopback_like(visible)  # Linux uses the source 127.0.0.1 for all of 127/8
     kind = Audited if any(verdict.audit for verdict in verdicts) else Reach
-    return kind(allowed, visible_address, source, party, verdicts)
+    return kind(allowed, visible, source, party, verdicts)
 
 
 def _most_specific(rows: Sequence[Service]) -> list[Service]:
@@ -78,7 +78,8 @@ def may_deliver(
         is_rows_address = vip_behind(destination) == row.vip or destination == link_local(row.vip)
         return is_rows_address and port == row.port and not row.own_only
     loopback = is_loopback(destination)
-    if port != row.port or not row.accepts_address(destination) or not (loopback or engine or vip_behind(destination) == row.vip):
+    is_rows_address = loopback or engine or vip_behind(destination) == row.vip
+    if port != row.port or not row.accepts(destination) or not is_rows_address:
         return False
     same_vip = is_loopback(client) if loopback else vip_behind(client) == row.vip
     return same_vip or not (row.own_only or loopback)

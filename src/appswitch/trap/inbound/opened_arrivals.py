@@ -14,11 +14,10 @@ from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL
 from typing import NamedTuple
 
 from appswitch.linux.view import view
-from appswitch.model import opening_http, opening
+from appswitch.model import opening, opening_http
 from appswitch.model.address import pack
-from appswitch.model.opening_http import HttpError
-from appswitch.model.opening_http import MAX_HEAD, BadRequest, host_of
 from appswitch.model.opening import Opening
+from appswitch.model.opening_http import MAX_HEAD, BadRequest, HttpError, host_of
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.peer.handoff import Note
