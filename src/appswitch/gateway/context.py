@@ -17,9 +17,9 @@ from appswitch.linux import sock_diag
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.service import Service
+from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table

@@ -31,7 +31,7 @@ from appswitch.model.service import TCP, PeerEndpoint
 from appswitch.peer import listening
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.header_reader import Inbound
-from appswitch.peer.replay_windows import PersistentWindows
+from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
 from appswitch.peer.tcp import is_connecting, is_established, reset
 

@@ -33,7 +33,7 @@ _BY_SEVERITY = (UP, SLOW, STALLED, STARTING, UNHEALTHY, DRAINING, STOPPING)
 
 #: The causes that affect all instances of a program.
 CHECK, DRAIN = "check", "drain"
-#: Causes whose marks change no state. Their `reason` names the program's egress gateway for one address family.
+#: Causes whose marks change no state. Their `detail` names the program's egress gateway for one address family.
 GATEWAY4, GATEWAY6 = "gateway 4", "gateway 6"
 #: Used in place of a program's number to mark all programs of this host, including future ones.
 HOST = 0
@@ -41,7 +41,7 @@ DEFAULT_GRACE = 15.0
 
 
 class Mark(NamedTuple):
-    """The state that one cause imposes, and its reason. The other fields apply to a program that is being stopped.
+    """The state that one cause imposes. The fields after `detail` apply to a program that is being stopped.
 
     Its connections are awaited until `until` (monotonic clock). With `signal`, it then gets SIGTERM, and has `grace`
     seconds, until `overdue_at`, to stop its own children. `original` and `signalled` list processes, so that the stop
@@ -49,7 +49,7 @@ class Mark(NamedTuple):
     """
 
     state: str
-    reason: str = ""
+    detail: str = ""  # the reason for the state; for GATEWAY4 and GATEWAY6, the gateway's host
     until: float | None = None
     signal: bool = False
     grace: float = DEFAULT_GRACE

@@ -16,7 +16,7 @@ from appswitch.model import states
 from appswitch.model.address import ANY, is_v4
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, UDP, Service
-from appswitch.table import changes, drained_hosts, gateways
+from appswitch.table import changes, gateways
 from appswitch.table.store import Table
 
 #: The `host` of this host's own gateway, which is reached like any other.
@@ -35,13 +35,13 @@ class EgressGateways:
     def all(self) -> list[Service]:
         """Return all gateways, including drained ones."""
         if self._version != (version := self._table.version()):
-            drained = {host or THIS_HOST for host in drained_hosts.read(self._table.records)}
+            drained = {host or THIS_HOST for host in self._table.drained_hosts()}
             self._version, self._rows = version, []
             policy = self._table.policy
             for gateway in gateways.gateways(self._table.records, THIS_HOST):
                 if gateway.host == THIS_HOST and policy.owners().gateway_refusal(policy.host()):
                     continue  # the router already omits the refused gateways of other hosts
-                if endpoint := gateway.datagrams if self._proto == UDP else gateway.connections:
+                if endpoint := (gateway.datagrams if self._proto == UDP else gateway.connections):
                     state = states.DRAINING if gateway.host in drained else states.UP
                     row = egress.row(endpoint, ANY, 0)
                     self._rows.append(replace(row, host=gateway.host, state=state, balance=balance.HASH))
@@ -57,7 +57,7 @@ class EgressGateways:
     def chosen(self, program: int, destination: bytes) -> str | None:
         """Return the host of the program's gateway for the destination's address family, if it has one."""
         mark = self._table.marks.of(program).get(_mark_key(destination))
-        return mark.reason if mark else None
+        return mark.detail if mark else None
 
     def choose(self, program: int, destination: bytes, gateway: Service) -> None:
         """Make this the program's gateway for the destination's address family."""
@@ -69,5 +69,5 @@ class EgressGateways:
 
 
 def _mark_key(destination: bytes) -> str:
-    """Return the key of the *mark* (a per-program value in the table) whose `reason` holds the gateway's host."""
+    """Return the key under which the table's per-program values (`marks`) have the gateway's host, as `detail`."""
     return states.GATEWAY4 if is_v4(destination) else states.GATEWAY6

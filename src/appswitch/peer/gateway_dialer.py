@@ -44,6 +44,7 @@ class GatewayDialer(Dialer):
         self.should_keep_gateway = False
         self._give_up_at = clock() + DESTINATION_TIMEOUT
         self._acknowledged_at: float | None = None
+        #: The gateways that acknowledged and then stayed silent, once for each time.
         self._suspects: list[Service] = []
         self._overloaded = False
 

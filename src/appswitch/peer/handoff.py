@@ -16,6 +16,7 @@ import socket
 import struct
 import termios
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -30,7 +31,7 @@ log = logging.getLogger("appswitch.worker")
 
 #: The bytes that can be written before the peer reads. A TCP loopback connection buffers 4 MB too.
 SEND_BUFFER = 4 << 20
-_NOTE = struct.Struct("!B16sH16sHQ")
+_NOTE = struct.Struct("!B16sH16sHQ")  # the fields of `Note`
 _ANCILLARY = socket.CMSG_SPACE(4)
 _CREDENTIALS = struct.Struct("iII")
 ARRIVAL_MS = 20  # enough for another worker to get from connect() to sendmsg(), unless it is delayed
@@ -102,17 +103,11 @@ class Peers:
         if uid != self._uid:
             return False
         if pid not in self._pids:
-            self._read()
-        return pid in self._pids
-
-    def _read(self) -> None:
-        try:
-            with open(self._path, "rb") as file:
+            with suppress(FileNotFoundError), open(self._path, "rb") as file:
                 data = file.read()
-        except FileNotFoundError:
-            return
-        self._pids = {pid for (pid,) in struct.iter_unpack("=Q", data[: len(data) // 8 * 8]) if pid}
-        self._pids.add(os.getpid())
+                stored = struct.iter_unpack("=Q", data[: len(data) // 8 * 8])
+                self._pids = {other for (other,) in stored if other} | {os.getpid()}
+        return pid in self._pids
 
 
 def open_carrier(listener: str) -> _socket.socket:

@@ -37,10 +37,10 @@ class Peer:
     __slots__ = ("_lost", "_lost_at", "_next_check_at", "_plain_until", "unanswered")
 
     def __init__(self) -> None:
-        self._plain_until = 0.0
+        self._plain_until = 0.0  # Fast Open is disabled until then
         self._next_check_at = 0.0
-        self._lost, self._lost_at = 0, 0.0
-        self.unanswered = False
+        self._lost, self._lost_at = 0, 0.0  # the consecutive SYNs with data that were lost, and when the last one was
+        self.unanswered = False  # the last connect timed out, and no other has been tried since
 
     def takes_early_data(self, now: float) -> bool:
         return now >= self._plain_until
@@ -65,7 +65,7 @@ class Peer:
 
 
 class Hosts:
-    """The state for connecting to other hosts. `node` describes this host. Outside a cluster, `ring` is None."""
+    """The state for connecting to other hosts. `node` describes this host. `ring` has the cluster's keys, if any."""
 
     def __init__(self) -> None:
         self.node = LocalNode()

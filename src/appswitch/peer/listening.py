@@ -1,12 +1,15 @@
-"""Opens a real port: a TCP port of this host at which other hosts reach a program's listener."""
+"""Opens a TCP port of this host at which other hosts reach a program's listener, and keeps its replay protection."""
 
 from __future__ import annotations
 
 import errno
 import logging
+import mmap
 import os
 import socket
 
+from appswitch.header.connection import EPOCH_SIZE
+from appswitch.header.window import MEMORY_SIZE, Windows
 from appswitch.linux.ports import bind_in
 from appswitch.model import tunnel
 from appswitch.model.node import LocalNode
@@ -41,9 +44,9 @@ def listen(node: LocalNode, family: int) -> tuple[socket.socket, str] | None:
         return None
 
 
-def enters_tunnel(node: LocalNode, before: str) -> bool:
-    """Return whether a port at the address `before` is being replaced because the cluster becomes secure."""
-    return tunnel.is_tunnel_address(node.address) and bool(before) and not tunnel.is_tunnel_address(before)
+def enters_tunnel(node: LocalNode, old_address: str) -> bool:
+    """Return whether a port at `old_address` is being replaced because the cluster becomes secure."""
+    return tunnel.is_tunnel_address(node.address) and bool(old_address) and not tunnel.is_tunnel_address(old_address)
 
 
 def _bind_and_listen(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:
@@ -69,3 +72,34 @@ def _bind(family: int, address: str, port_range: tuple[int, int] | None) -> sock
         sock.close()
         raise
     return sock
+
+
+class PersistentWindows(Windows):
+    """A port's replay windows (header/window.py) in a memfd, which the supervisor holds for the next worker.
+
+    The memory holds the *epoch*, a random id that every header sent to this port must name, and then the windows.
+    """
+
+    def __init__(self, fd: int) -> None:
+        """Map the memfd `fd`, and take ownership of it."""
+        self.fd = fd
+        self._map = mmap.mmap(fd, EPOCH_SIZE + MEMORY_SIZE)
+        self.epoch = self._map[:EPOCH_SIZE]
+        super().__init__(memoryview(self._map)[EPOCH_SIZE:])
+
+    @classmethod
+    def create(cls, content: bytes) -> PersistentWindows:
+        """Create windows in a new memfd that starts with `content`, at least an epoch. Raises OSError."""
+        fd = os.memfd_create("appswitch-windows")
+        os.truncate(fd, EPOCH_SIZE + MEMORY_SIZE)  # sparse: pages are allocated on use, and one holds several senders
+        os.pwrite(fd, content, 0)
+        return cls(fd)
+
+    def copy(self) -> PersistentWindows:
+        return self.create(self._map[:].rstrip(b"\0"))
+
+    def close_fd(self) -> None:
+        """Close the descriptor, but keep the mapping."""
+        if self.fd >= 0:
+            os.close(self.fd)
+            self.fd = -1

@@ -1,4 +1,7 @@
-"""Checks a header's claims against its source address, which WireGuard ties to one host in a secure cluster."""
+"""Checks the client identity in another host's header against the address that the header came from.
+
+In a secure cluster, WireGuard ties that address to one host.
+"""
 
 from __future__ import annotations
 

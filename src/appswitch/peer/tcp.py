@@ -7,6 +7,7 @@ import errno
 import os
 import socket
 import struct
+from contextlib import suppress
 from socket import AF_INET6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import libc
@@ -73,11 +74,9 @@ def send_header(sock: _socket.socket, header: bytes) -> None:
 
 def disconnect(sock: _socket.socket) -> None:
     """Abort a pending or failed connect (with AF_UNSPEC), so that the socket can be connected again."""
-    try:
+    with suppress(OSError):  # the next call on the socket reports the problem
         libc.call("connect", sock.fileno(), _UNSPEC, len(_UNSPEC))
-    except OSError:
-        pass  # the next call on the socket reports the problem
-    sock.getsockopt(SOL_SOCKET, socket.SO_ERROR)
+    sock.getsockopt(SOL_SOCKET, socket.SO_ERROR)  # clears the error
 
 
 def retransmissions(sock: _socket.socket) -> int:

@@ -20,7 +20,7 @@ from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
-from appswitch.table import drained_hosts, gateways
+from appswitch.table import gateways, records
 from appswitch.table.store import Table
 
 
@@ -39,9 +39,7 @@ class DatagramGateways:
         #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
         self._queries: dict[int, OnResponse] = {}
-        self._watchers = [
-            table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, drained_hosts.KIND)
-        ]
+        self._watchers = [table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED)]
         for watcher in self._watchers:
             loop.watch(watcher.fd, select.EPOLLIN, self._on_change)
         self._reload()

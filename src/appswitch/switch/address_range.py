@@ -6,7 +6,7 @@ A cluster's range is encoded in its label (its ID), so every host learns it from
 from __future__ import annotations
 
 import ipaddress
-from collections.abc import Iterable
+from collections.abc import Sequence
 
 from appswitch.cluster.token import range_of
 from appswitch.linux import routes
@@ -17,15 +17,14 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 _CANDIDATES = tuple(map(ipaddress.IPv4Network, (DEFAULT_RANGE, "198.18.0.0/15", "172.24.0.0/14", "10.192.0.0/10")))
 
 
-def overlap(network: ipaddress.IPv4Network, host_networks: Iterable[RoutedNetwork]) -> RoutedNetwork | None:
+def overlap(network: ipaddress.IPv4Network, host_networks: Sequence[RoutedNetwork]) -> RoutedNetwork | None:
     """Return the host's most specific address or network that overlaps the range, or None."""
     overlapping = [route for route in host_networks if route.network.overlaps(network)]
     return max(overlapping, key=lambda route: route.network.prefixlen, default=None)
 
 
-def first_free(host_networks: Iterable[RoutedNetwork]) -> ipaddress.IPv4Network:
+def first_free(host_networks: Sequence[RoutedNetwork]) -> ipaddress.IPv4Network:
     """Return the first candidate range that overlaps nothing on the host, or the default if all do."""
-    host_networks = list(host_networks)
     return next((network for network in _CANDIDATES if overlap(network, host_networks) is None), _CANDIDATES[0])
 
 
@@ -46,18 +45,16 @@ def mismatch_warning(network: ipaddress.IPv4Network, label: str) -> str:
     if network == of_cluster(label):
         return ""
     return (
-        f"Names here get addresses in {network}, and the cluster was created with {of_cluster(label)}: "
-        "programs find each "
-        "other, but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch "
+        f"Names here get addresses in {network}, and the cluster was created with {of_cluster(label)}: programs find "
+        "each other, but --wait-for may not. Unless all hosts were changed since, `appswitch down`, then `appswitch "
         "up` with --reset range, makes them the same."
     )
 
 
 def startup_note(
-    network: ipaddress.IPv4Network, host_networks: Iterable[RoutedNetwork], *, explicit: bool, cluster: bool
+    network: ipaddress.IPv4Network, host_networks: Sequence[RoutedNetwork], *, explicit: bool, cluster: bool
 ) -> str:
     """Return a note for the user about the range, or "". `explicit` means that the user chose it."""
-    host_networks = list(host_networks)
     if (conflict := overlap(network, host_networks)) is not None:
         other = first_free(host_networks)
         change = f"start the switch with --range {other}" if other != network else "choose another with --range"

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from contextlib import suppress
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir, is_lock, wipe
@@ -17,10 +18,8 @@ def remove_run_dir(run_dir: RunDir, lock: int) -> None:
     if not is_lock(run_dir, lock):
         return  # it was already removed, and may belong to another switch by now
     for save in (unserved_programs.save_survivors, _save_log):
-        try:
+        with suppress(OSError):  # the disk is full, or the parent directory is not writable
             save(run_dir)
-        except OSError:
-            pass  # the disk is full, or the parent directory is not writable
     for _ in range(3):  # a process that is still answering a query may recreate a lock file
         try:
             wipe(run_dir, keep_log=False)
@@ -29,7 +28,7 @@ def remove_run_dir(run_dir: RunDir, lock: int) -> None:
         except SwitchError:
             continue
         except OSError:
-            pass
+            pass  # the directory has other files
         return
 
 

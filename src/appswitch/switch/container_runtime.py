@@ -67,7 +67,7 @@ class BundleNotes(NamedTuple):
     """What `create` saves for later commands. `hosts` and `resolv_conf` are paths, or "" to keep the engine's."""
 
     options: ContainerOptions
-    first_fd: int
+    first_fd: int  # the first descriptor number after those that the engine passes to the container
     hosts: str
     resolv_conf: str = ""
     mode: native.Mode = native.Mode()
@@ -114,7 +114,7 @@ class _RuntimeCall:
         caller = Path(f"/proc/{self._pid}")
         if not self._pid or not (caller / "ns/pid").samefile("/proc/self/ns/pid"):
             raise Refusal("engine and switch are in different PID namespaces: start the switch beside the engine")
-        self._line = command_line.parse(os.fsdecode((caller / "cmdline").read_bytes()).split("\0")[1:-1])
+        self._args = command_line.parse(os.fsdecode((caller / "cmdline").read_bytes()).split("\0")[1:-1])
         # Paths are the engine's, which may have a mount namespace of its own.
         os.chdir(caller / "cwd")
         podman.load_sqlite()  # now, because the engine's root may not have our Python
@@ -122,21 +122,21 @@ class _RuntimeCall:
         self._init = (caller / "exe").readlink().with_name(init.NAME)
 
     def answer(self) -> None:
-        if self._line.command == "create":
-            self._create(Path(self._line.bundle).absolute())
+        if self._args.command == "create":
+            self._create(Path(self._args.bundle).absolute())
             return
-        bundle, pid = state.read(self._line, self._init.parent)
+        bundle, pid = state.read(self._args, self._init.parent)
         config = self.config = _read(bundle / "config.json")
         document = json.loads((bundle / _NOTES_FILE).read_bytes())
         if document is None:  # `create` left this container to runc
             self._run_runc([])
         elif (notes := BundleNotes.of(document)).mode.native:
-            if self._line.command == "start":
+            if self._args.command == "start":
                 self._start_natively(notes.mode, pid)
             self._run_runc([])
-        elif self._line.command == "exec":
+        elif self._args.command == "exec":
             self._exec(config)
-        elif self._line.command == "kill":
+        elif self._args.command == "kill":
             self._kill(notes.options)
         else:
             self._start(config, notes, pid)
@@ -148,20 +148,18 @@ class _RuntimeCall:
             os.close(fd)
 
     def _create(self, bundle: Path) -> None:
-        path, first_fd = bundle / "config.json", self._line.first_fd
+        path, first_fd = bundle / "config.json", self._args.first_fd
         original = path.read_bytes()
         config = self.config = json.loads(original)
-        facts = engines.facts(self._line.container, bundle, config)
+        facts = engines.facts(self._args.container, bundle, config)
         if facts is None:
             _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
         container_options = decide(facts, scoped=install.has_scoped_names(self._init.parent))
         config = self._join_engines_namespace(config)
-        notes, fds = (
-            BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts),
-            [],
-        )
+        notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
+        fds: list[int] = []
         if not notes.mode.native:
             check_request(container_options.request)
             notes, mounts = _own_files(notes, config, facts.folder or str(bundle))
@@ -203,7 +201,7 @@ class _RuntimeCall:
         """Write a warning to the container's stderr, because engines show a runtime's output only on failure."""
         if warning:
             if not logged:
-                log.warning("container %s: %s", self._line.container[:12], warning)
+                log.warning("container %s: %s", self._args.container[:12], warning)
             with suppress(OSError):  # the container has no standard error
                 os.write(init.copy_from(pid, 2), f"appswitch: warning: {warning}\n".encode())
 
@@ -215,14 +213,11 @@ class _RuntimeCall:
         hostname, leads_outside = network.hostname_of(pid), network.has_default_route(pid)
         attachments = engine_networks.describe(notes.facts, pid, network.attachments(engine))
         address = files.engine_address(hosts, hostname) or next((attachment.address for attachment in attachments), "")
-        described = Container(
-            self._line.container, notes.options.owner, address, None, files.resolvers(resolv_conf)
-        )._replace(
-            sandbox=network.sandbox_of(engine),
-            attachments=[
-                attachment._replace(internal=attachment.internal or not leads_outside) for attachment in attachments
-            ],
-            pod_uid=notes.facts.pod_uid,
+        if not leads_outside:
+            attachments = [attachment._replace(internal=True) for attachment in attachments]
+        described = Container(self._args.container, notes.options.owner, address, None, files.resolvers(resolv_conf))
+        described = described._replace(
+            sandbox=network.sandbox_of(engine), attachments=attachments, pod_uid=notes.facts.pod_uid
         )
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
@@ -231,6 +226,7 @@ class _RuntimeCall:
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
             # Never use a gateway; the engine may attach an outside network later.
             request["options"]["egress"] = "allow"
+        # `init` has held our end of its socket pair since `create`, as the second of `init.descriptors`.
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
             registration = self._attach(to_init, config, request, container, engine)
@@ -238,29 +234,26 @@ class _RuntimeCall:
                 # On a network that isolates its containers, a link can only use their own addresses.
                 linked = [] if any(attachment.isolated for attachment in attachments) else running
                 own_address = placement.hostname_address(container, registration["vip"])
-                address_map = {other.address: unpack(identity.vip) for identity, other in linked} | {
-                    address: own_address
-                }
+                address_map = {other.address: unpack(identity.vip) for identity, other in linked}
+                address_map[address] = own_address
                 Path(notes.hosts).write_bytes(files.hosts_file(hosts, hostname, own_address, address_map))
             if notes.resolv_conf:
-                Path(notes.resolv_conf).write_bytes(
-                    files.resolver_file(resolv_conf, registration["nameserver"], DOMAIN)
-                )
+                content = files.resolver_file(resolv_conf, registration["nameserver"], DOMAIN)
+                Path(notes.resolv_conf).write_bytes(content)
             self._warn(pid, notes.mode.warning)
             for warning in registration["warnings"]:
                 self._warn(pid, warning, logged=True)
             init.release(to_init)
 
     def _programs(self) -> list[ProgramEntry]:
-        return [entry for entry in self._containers if entry.container and entry.container.id == self._line.container]
+        return [entry for entry in self._containers if entry.container and entry.container.id == self._args.container]
 
     def _kill(self, container_options: ContainerOptions) -> None:
         """Drain the container if the signal stops it. The runtime sends the signal after the second reply."""
         wire.send(self._runtime, {"ok": True})
         # Clients that find it through its engine expect it to serve until it closes its listeners.
-        if not container_options.is_stop_signal(self._line.signal) or (
-            container_options.plain and container_options.engine_first
-        ):
+        relies_on_engine = container_options.plain and container_options.engine_first
+        if relies_on_engine or not container_options.is_stop_signal(self._args.signal):
             return
         programs = [entry.number for entry in self._programs()]
         action, deadline = draining.WITHDRAW, time.monotonic() + container_options.drain + _DRAIN_GRACE
@@ -276,11 +269,11 @@ class _RuntimeCall:
         programs = self._programs()
         if not programs or (container := programs[-1].container) is None:
             raise Refusal("the switch that served this container has stopped, so it has no network: restart it")
-        path = Path(self._line.process)
+        path = Path(self._args.process)
         process = _read(path)
         if process.get("capabilities") is None:
             process["capabilities"] = config["process"].get("capabilities")
-        _write(path, spec.with_init(process, self._line.first_fd))
+        _write(path, spec.with_init(process, self._args.first_fd))
         fds = init.descriptors(self._init)
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
@@ -303,16 +296,15 @@ class _RuntimeCall:
         pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
-            registration: wire.Message = switch.request(
-                RegisterProgram(**request, argv=argv, pid=pid, container=container)
-            )
+            register = RegisterProgram(**request, argv=argv, pid=pid, container=container)
+            registration: wire.Message = switch.request(register)
             vip: str = registration["vip"]
             attachments = [(attachment.address, attachment.prefix) for attachment in container.attachments]
             plan = NamespacePlan(
-                False,
-                registration["addresses"],
-                registration["nameserver"],
-                registration["resolv_conf"],
+                user=False,
+                addresses=registration["addresses"],
+                nameserver=registration["nameserver"],
+                resolv_conf=registration["resolv_conf"],
                 source4=unpack(link_local(pack(vip))) if ":" in vip else "",
                 engine=attachments,
                 owns_port_53=container.owns_port_53,
@@ -329,20 +321,18 @@ class _RuntimeCall:
 def _request_like(entry: ProgramEntry) -> wire.Message:
     """Return the request for an exec in the entry's container. It inherits neither ports nor the health check."""
     options = entry.options
-    spec = ProgramSpec(
-        {
-            ProgramSpec.name: entry.identity.name,
-            ProgramSpec.tags: entry.record()["tags"],
-            ProgramSpec.transport: options.transport,
-            ProgramSpec.balance: options.balance,
-            ProgramSpec.weight: options.weight,
-            ProgramSpec.egress: options.egress,
-            ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
-            ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
-            ProgramSpec.link: [f"{alias}={name}" for alias, name in options.link.items()],
-        }
-    )
-    return spec.request()
+    given: dict[Any, object] = {
+        ProgramSpec.name: entry.identity.name,
+        ProgramSpec.tags: entry.record()["tags"],
+        ProgramSpec.transport: options.transport,
+        ProgramSpec.balance: options.balance,
+        ProgramSpec.weight: options.weight,
+        ProgramSpec.egress: options.egress,
+        ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
+        ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
+        ProgramSpec.link: [f"{alias}={name}" for alias, name in options.link.items()],
+    }
+    return ProgramSpec(given).request()
 
 
 def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[BundleNotes, list[Document]]:

@@ -5,7 +5,7 @@ The keeper process holds a copy of all items, for the next supervisor. The keys 
     settings                     the switch's settings
     lock, control                the lock file, the control socket
     api, metrics                 the API's socket, the listener for metrics
-    staff                        {"started": monotonic seconds, "pids": how many were added to `child.PidRing`}
+    staff                        about the child processes: {"started": monotonic seconds, "pids": how many so far}
     restarts, numbers            {"count"}, {"next": the number of the next program}
     child/ROLE                   {"pid"}, with its pidfd and our end of its control socket
     program/NUMBER               a program's entry, with its descriptors

@@ -73,9 +73,9 @@ class RepeatLimiter:
         return summaries
 
 
-def _summary(kind: _Window, now: float) -> str:
-    count, kind.suppressed = kind.suppressed, 0
-    return f"… {count:,} more like this in {max(1, round(now - kind.started_at))} s: {kind.example}"
+def _summary(window: _Window, now: float) -> str:
+    count, window.suppressed = window.suppressed, 0
+    return f"… {count:,} more like this in {max(1, round(now - window.started_at))} s: {window.example}"
 
 
 class LogHandler(logging.Handler):
@@ -95,9 +95,8 @@ class LogHandler(logging.Handler):
         try:
             wanted, summaries = self._repeats.admit(kind, record.getMessage(), time.monotonic())
             for text in summaries:
-                self._write(
-                    record.levelno, self.format(logging.LogRecord(record.name, record.levelno, "", 0, text, None, None))
-                )
+                summary = logging.LogRecord(record.name, record.levelno, "", 0, text, None, None)
+                self._write(record.levelno, self.format(summary))
             if wanted:
                 self._write(record.levelno, self.format(record))
         except Exception:
@@ -108,12 +107,10 @@ class LogHandler(logging.Handler):
             line = "\n".join(f"<{journal.priority(level)}>{part}" for part in _LINE_PREFIX.sub("", line, 1).split("\n"))
         elif self._path is not None:
             _to_journal(self._path, level, line)
-        try:
+        with suppress(OSError):  # the disk is full, but the switch keeps running
             if self._path is not None:
                 follow(self._path)
             os.write(2, (line + "\n").encode(errors="backslashreplace"))
-        except OSError:
-            pass  # the disk is full, but the switch keeps running
 
 
 def entries(text: str) -> list[tuple[int, str]]:

@@ -38,10 +38,10 @@ def since(record: Mapping[str, Any]) -> float:
 
 
 class MemberList:
-    """Updates the members of the table in `directory`, and records changes as events. `own` is this host's name."""
+    """Updates the table's members, and records changes as events. `own` is this host's name."""
 
-    def __init__(self, table: Table, own: str, directory: str) -> None:
-        self._table, self._own, self._directory = table, own, directory
+    def __init__(self, table: Table, own: str) -> None:
+        self._table, self._own = table, own
         #: Returns a description of the tunnel to a member.
         self.tunnel_of: Callable[[str], dict[str, Any] | None] = lambda name: None
         #: The time at which each member entered its state, by the wall clock and by `linux.clock`.
@@ -50,17 +50,17 @@ class MemberList:
         #: The entries from before a restart of the router (gossip) process. Each stays until gossip reports it.
         self._inherited = dict(self._listed)
         #: Cached records of Serf's members, which may be many and rarely change.
-        self._foreign: dict[str, tuple[Member, dict[str, Any]]] = {}
+        self._serf_records: dict[str, tuple[Member, dict[str, Any]]] = {}
 
     def changed(self, name: str, kind: str = SWITCH) -> None:
         self._since[kind, name] = time.time(), clock.now()
         if kind == SERF:
-            self._foreign.pop(name, None)
+            self._serf_records.pop(name, None)
 
-    def write(self, members: Iterable[Member], mirror: Mirror, foreign: Iterable[Member] = ()) -> None:
-        """Write the entries that have changed. `foreign` are Serf's members, which include the hosts."""
-        self._foreign = {member.name: self._serf_record(member) for member in foreign}
-        records = {name: record for name, (_, record) in self._foreign.items()}
+    def write(self, members: Iterable[Member], mirror: Mirror, serf_members: Iterable[Member] = ()) -> None:
+        """Write the entries that have changed. `serf_members` include the hosts."""
+        self._serf_records = {member.name: self._serf_record(member) for member in serf_members}
+        records = {name: record for name, (_, record) in self._serf_records.items()}
         records |= {member.name: self._record(member, SWITCH) | self._host_fields(member, mirror) for member in members}
         changes: dict[str, dict[str, Any] | None] = {
             name: record
@@ -70,7 +70,7 @@ class MemberList:
         changes |= dict.fromkeys(self._listed.keys() - records.keys())
         if changes:
             self._table.set_members(changes)
-            events.add(self._directory, [entry for item in changes.items() for entry in self._events(*item)])
+            events.add(self._table.directory, [entry for item in changes.items() for entry in self._events(*item)])
         self._listed = records
         self._inherited = {name: record for name, record in self._inherited.items() if name not in records}
 
@@ -78,7 +78,7 @@ class MemberList:
         """Record as gone the inherited members that have not appeared since this router started."""
         gone, self._inherited = self._inherited, {}
         hosts = [(name, record) for name, record in gone.items() if is_switch(record)]
-        events.add(self._directory, [entry for host in hosts for entry in event.of_host(*host, None)])
+        events.add(self._table.directory, [entry for host in hosts for entry in event.of_host(*host, None)])
 
     def _events(self, name: str, record: dict[str, Any] | None) -> list[event.Event]:
         if record is None and name in self._inherited:
@@ -87,7 +87,7 @@ class MemberList:
         return event.of_host(name, *(entry if entry and is_switch(entry) else None for entry in before_and_after))
 
     def _serf_record(self, member: Member) -> tuple[Member, dict[str, Any]]:
-        cached = self._foreign.get(member.name)
+        cached = self._serf_records.get(member.name)
         if cached is not None and cached[0] == member:
             return cached
         return member, self._record(member, SERF) | {"tags": tags.unpack(member.meta)}

@@ -28,6 +28,7 @@ from appswitch.switch.settings.spec import CLUSTER_SETTINGS, DEFAULT_TIMINGS, GO
 
 _STATE = "/var/lib/appswitch"
 MAX_SEEDS, MAX_PEERS = 16, 256
+#: Values of `SavedOption.origin`.
 FLAG, ENVIRONMENT = "flag", "environment"
 #: The `enrollment` of a host that creates the certificate authority.
 FOUNDER = "found"
@@ -71,7 +72,7 @@ class Membership:
     seeds: tuple[Address, ...] = ()
     #: Set if this host is also a member of a Serf cluster.
     serf: SerfSettings | None = None
-    #: The number of packets that each key has sealed, by the key's name (`cluster.key_usage`).
+    #: The number of packets that each key has encrypted, by the key's name (`cluster.key_usage`).
     wear: Mapping[str, int] = field(default_factory=dict)
     #: The name of the key in the last token used.
     token_key: str = field(default="", compare=False)

@@ -110,9 +110,8 @@ def forward(run_dir: RunDir, table: Table, uid: int, request: AskHosts) -> HostA
     members, problems = table.members(), result["problems"]
     for host in hosts:
         if host not in known_hosts:
-            problems[host] = (
-                _STANDBY if members.get(host, {}).get("standby") else ("it is not another host of this cluster")
-            )
+            is_on_standby = members.get(host, {}).get("standby")
+            problems[host] = _STANDBY if is_on_standby else "it is not another host of this cluster"
     if (name := request.name) is not None:  # ignore the problems of hosts that do not run this program
         result["warnings"] = {}
         for host in problems.keys() & members.keys():

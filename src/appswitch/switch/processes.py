@@ -7,6 +7,7 @@ import logging
 import os
 import signal
 from collections.abc import Callable, Iterable
+from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import libc
@@ -47,10 +48,8 @@ def reap(pidfd: int, flags: int = 0) -> Exit | None:
 
 def kill(pidfd: int) -> None:
     """Send SIGKILL to a process, which may already have exited."""
-    try:
+    with suppress(ProcessLookupError):  # its parent has already reaped it
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
-    except ProcessLookupError:
-        pass  # its parent has already reaped it
 
 
 def fork(
@@ -99,7 +98,5 @@ def fork(
 def close_others(keep: set[int]) -> None:
     for text in os.listdir("/proc/self/fd"):
         if int(text) not in keep:
-            try:
+            with suppress(OSError):  # the descriptor of the listing itself
                 os.close(int(text))
-            except OSError:
-                pass  # the descriptor of the listing itself

@@ -1,4 +1,4 @@
-"""Validates a `register` request: its `ProgramSpec`, command line and user. Pure."""
+"""Validates a request to register a program: its options (`ProgramSpec`), command line and user. It does no I/O."""
 
 from __future__ import annotations
 
@@ -6,17 +6,10 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from appswitch.model import exposure, health, links, opening
-from appswitch.model.identity import (
-    MAX_TAG_COUNT,
-    Refusal,
-    Tags,
-    check_address,
-    check_name,
-    check_tags,
-)
+from appswitch.model import exposure, health, links, opening, publication
+from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_address, check_name, check_tags
 from appswitch.model.program_spec import ProgramSpec
-from appswitch.switch import publishing
+from appswitch.model.publication import GatewayPort
 from appswitch.text.number import whole
 from appswitch.trap.options import DENY, KERNEL, SECCOMP, UNIX, ProgramOptions, WaitFor
 
@@ -26,6 +19,7 @@ MAX_COMMAND_LENGTH = 4096
 _MAX_HOSTNAME = 64
 MAX_WAIT_FOR = 64
 MAX_EXPOSURES = 64
+_MAX_GATEWAYS, _MAX_GATEWAY_NAME = 64, 128
 
 
 @dataclass(frozen=True, slots=True)
@@ -77,7 +71,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         raise Refusal(f"--wait-for: give at most {MAX_WAIT_FOR} names, as NAME or NAME:PORT")
     if len(spec.expose) > MAX_EXPOSURES:
         raise Refusal(f"--expose: give at most {MAX_EXPOSURES}, each as HOSTPORT:PORT")
-    at = publishing.check_at(spec.at)
+    at = _gateway_names(spec.at)
     if not at and any(text.lower().endswith("/udp") for text in spec.expose):
         raise Refusal("--expose publishes UDP at gateways only: add --at gateways")
     return ProgramOptions(
@@ -89,12 +83,32 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         wait_for=tuple(map(_wait_for, spec.wait_for)),
         wait_timeout=spec.wait_timeout,
         expose=() if at else tuple(dict.fromkeys(map(exposure.parse, spec.expose))),
-        publish=publishing.check_ports(spec.expose) if at else (),
+        publish=_gateway_ports(spec.expose) if at else (),
         at=at,
         open=opening.check(map(opening.parse, spec.open)),
         link=links.parse(spec.link),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
     )
+
+
+def _gateway_names(values: Sequence[str]) -> tuple[str, ...]:
+    """Parse the values of --at, which say at which gateways --expose publishes."""
+    names = {name.strip() for value in values for name in value.split(",")}
+    if len(names) > _MAX_GATEWAYS or not all(
+        0 < len(name) <= _MAX_GATEWAY_NAME and name.isprintable() for name in names
+    ):
+        raise Refusal(f"--at takes `{publication.ALL}`, or up to {_MAX_GATEWAYS} names that `appswitch members` shows")
+    return (publication.ALL,) if publication.ALL in map(str.lower, names) else tuple(sorted(names))
+
+
+def _gateway_ports(texts: Sequence[str]) -> tuple[GatewayPort, ...]:
+    """Parse the values of --expose as ports of gateways."""
+    ports = tuple(dict.fromkeys(map(publication.parse, texts)))
+    if not ports:
+        raise Refusal("--at says where --expose publishes: add --expose GATEWAYPORT:PORT")
+    if len({port.name for port in ports}) < len(ports):
+        raise Refusal("--expose takes a port of the gateways twice: give each once")
+    return ports
 
 
 def _check_kernel(options: ProgramOptions) -> None:

@@ -15,14 +15,17 @@ import errno
 import os
 import select
 import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 
 from appswitch.linux import ports
+from appswitch.model import publication
 from appswitch.model.exposure import LISTEN_WARNING_DELAY, PublishedSocket, unserved_port_warning
 from appswitch.model.identity import Refusal
 from appswitch.model.opening import Url
 from appswitch.model.service import TCP, Service
 from appswitch.switch.registry import ProgramEntry
+from appswitch.table import gateways
+from appswitch.table.store import Table
 
 _BACKLOG = 1024
 
@@ -56,12 +59,24 @@ def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]
     ]
 
 
+def gateway_warnings(at: tuple[str, ...], table_path: str) -> list[str]:
+    """Return a warning for each gateway in --at that is not up, because its name may be mistyped."""
+    if not at:
+        return []
+    with contextlib.closing(Table(table_path, readonly=True)) as table:
+        up = [gateway.host for gateway in gateways.gateways(table.records, table.own_name()) if gateway.ingress]
+    missing = [name for name in at if name not in up and not (up and name == publication.ALL)]
+    return [
+        f"--at {name}: no such gateway is up (see `appswitch members`); it publishes when it is" for name in missing
+    ]
+
+
 def has_exited(entry: ProgramEntry) -> bool:
     """Return whether the program's last process has exited, even if the supervisor has not noticed yet."""
     if not entry.attached:
         return False
     poll = select.poll()
-    poll.register(entry.listener, 0)
+    poll.register(entry.listener, 0)  # its seccomp listener then reports a hang-up
     return bool(poll.poll(0))
 
 
@@ -128,11 +143,12 @@ def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0)
 
 def _shared(place: PublishedSocket, entry: ProgramEntry, others: list[ProgramEntry]) -> int | None:
     """Return a copy of another instance's socket for this port, or None. Raises Refusal if another service has it."""
-    for other, taken, fd in _held_ports(others):
-        if taken.overlaps(place):
-            if taken == place and (place.by_host or other.identity.vip == entry.identity.vip):
-                return os.dup(fd)
-            raise _conflict_error(place, taken, other)
+    for other in others:
+        for taken, fd in zip(other.places, other.fds.get("ports", ()), strict=True):
+            if taken.overlaps(place):
+                if taken == place and (place.by_host or other.identity.vip == entry.identity.vip):
+                    return os.dup(fd)
+                raise _conflict_error(place, taken, other)
     for taken in entry.places:
         if taken.overlaps(place):
             options = "--open and --expose take" if place.by_host or taken.by_host else "--expose takes"
@@ -147,16 +163,9 @@ def _conflict_error(place: PublishedSocket, taken: PublishedSocket, other: Progr
     return Refusal(f"port {place.host_port} of this host is already {use}: {remedy}, or stop that program")
 
 
-def _held_ports(entries: Iterable[ProgramEntry]) -> Iterator[tuple[ProgramEntry, PublishedSocket, int]]:
-    for entry in entries:
-        for place, fd in zip(entry.places, entry.fds.get("ports", ()), strict=True):
-            yield entry, place, fd
-
-
 def _check_privilege(place: PublishedSocket, uid: int) -> None:
-    first_unprivileged = ports.first_unprivileged()
-    if uid not in (0, os.geteuid()) and place.host_port < first_unprivileged:
-        raise _privilege_error(place, first_unprivileged)
+    if uid not in (0, os.geteuid()) and place.host_port < ports.first_unprivileged():
+        raise _privilege_error(place)
 
 
 def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
@@ -178,12 +187,12 @@ def _bind(place: PublishedSocket, uid: int, *, optional: bool) -> int | None:
     except OSError as error:
         if optional and error.errno in (errno.EAFNOSUPPORT, errno.EADDRNOTAVAIL):
             return None
-        raise _bind_error(place, error, ports.first_unprivileged()) from None
+        raise _bind_error(place, error) from None
 
 
-def _bind_error(place: PublishedSocket, error: OSError, first: int) -> Refusal:
+def _bind_error(place: PublishedSocket, error: OSError) -> Refusal:
     if error.errno in (errno.EACCES, errno.EPERM):
-        return _privilege_error(place, first)
+        return _privilege_error(place)
     if error.errno == errno.EADDRINUSE:
         remedy = "choose another with --open HOSTPORT:PORT" if place.by_host else "publish another one with --expose"
         return Refusal(
@@ -199,10 +208,10 @@ def _bind_error(place: PublishedSocket, error: OSError, first: int) -> Refusal:
     return Refusal(f"port {place.host_port} of this host cannot be opened at {place}: {error.strerror or error}")
 
 
-def _privilege_error(place: PublishedSocket, first: int) -> Refusal:
+def _privilege_error(place: PublishedSocket) -> Refusal:
+    first = ports.first_unprivileged()
     option, port = ("--open", place.host_port) if place.by_host else ("--expose", place.port)
     return Refusal(
         f"port {place.host_port} of this host requires root: publish one from {first} up, such as {option} "
-        f"{max(first, 8000 + port % 1000)}:{port}, or, as root, set "
-        "net.ipv4.ip_unprivileged_port_start"
+        f"{max(first, 8000 + port % 1000)}:{port}, or, as root, set net.ipv4.ip_unprivileged_port_start"
     )

@@ -1,4 +1,7 @@
-"""The supervisor's programs and their identities. A *claim* is a program's hold on a name and virtual IP. No I/O."""
+"""The supervisor's programs and their identities. A *claim* is a program's hold on a name and virtual IP.
+
+In a cluster, `hosts` is the service table, which has the valid claims of all hosts. This module does no other I/O.
+"""
 
 from __future__ import annotations
 
@@ -7,19 +10,19 @@ import itertools
 import os
 from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple
 
-from appswitch.model import app_tags
+from appswitch.model import app_tags, publication
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import Container
 from appswitch.model.exposure import PublishedSocket
 from appswitch.model.identity import Claim, Identity, Refusal
 from appswitch.model.publication import GatewayPort, Publication
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
-from appswitch.switch import publishing
-from appswitch.switch.fd_store import FdStore, with_prefix
+from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
 from appswitch.switch.program_request import ProgramRequest
-from appswitch.table.records import Records
+from appswitch.table import gateways
+from appswitch.table.store import Table
 from appswitch.trap import options as trap_options
 from appswitch.trap.options import ProgramOptions
 
@@ -73,16 +76,9 @@ class ProgramEntry:
 
     def document(self) -> dict[str, Any]:
         """Return everything except the descriptors themselves, for the next supervisor."""
-        identity = self.identity
+        name, vip, tags = self.identity.name, self.identity.vip, self.identity.tags
         return {
-            "identity": [
-                identity.name,
-                identity.vip.hex(),
-                identity.tags,
-                identity.uid,
-                identity.named,
-                identity.derived,
-            ],
+            "identity": [name, vip.hex(), tags, self.identity.uid, self.identity.named, self.identity.derived],
             "options": self.options.message(),
             "argv": self.argv,
             "pid": self.pid,
@@ -96,6 +92,9 @@ class ProgramEntry:
             "container": self.container,
             "chose_egress": self.chose_egress,
         }
+
+    def stored_item(self) -> StoredItem:
+        return StoredItem(self.document(), [fd for fds in self.fds.values() for fd in fds])
 
     @classmethod
     def of(cls, number: int, document: dict[str, Any], fds: list[int]) -> ProgramEntry:
@@ -137,7 +136,12 @@ class ProgramEntry:
         }
 
 
-def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], hosts: ClusterClaims | None) -> None:
+def entries_of(store: FdStore) -> list[ProgramEntry]:
+    items = with_prefix(store, "program/")
+    return [ProgramEntry.of(int(number), item.document, item.fds) for number, item in items.items()]
+
+
+def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], hosts: Table | None) -> None:
     """Raise Refusal if the hostname already resolves to another address."""
     local = {address for address, claims in live.items() for claim in claims if claim.name == hostname}
     elsewhere = hosts.vip_of(hostname) if hosts is not None else None
@@ -164,17 +168,6 @@ def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
             )
 
 
-class ClusterClaims(Protocol):
-    """The valid claims of all hosts, as `table.store.Table` provides them."""
-
-    records: Records
-
-    def own_name(self) -> str: ...
-
-    def vip_of(self, name: str) -> bytes | None: ...
-    def claims(self, vip: bytes) -> list[Claim]: ...
-
-
 class Registry:
     def __init__(
         self,
@@ -195,8 +188,7 @@ class Registry:
         self.withdrawn: set[Claim] = set()
 
     def resume(self, store: FdStore) -> None:
-        for number, item in with_prefix(store, "program/").items():
-            self.entries[int(number)] = ProgramEntry.of(int(number), item.document, item.fds)
+        self.entries.update((entry.number, entry) for entry in entries_of(store))
         if "numbers" in store:
             self._numbers = itertools.count(store["numbers"].document["next"])
 
@@ -206,7 +198,7 @@ class Registry:
         *,
         uid: int,
         pid: int,
-        hosts: ClusterClaims | None = None,
+        hosts: Table | None = None,
         given: Identity | None = None,
     ) -> ProgramEntry:
         """Reserve an identity (`given`, if any) for a new program, or raise Refusal. `hosts` is set in a cluster."""
@@ -217,7 +209,7 @@ class Registry:
                     f"user {uid} has {count} programs under this switch, which is the limit: stop some, or start "
                     "the switch with a higher --per-user"
                 )
-        live = self._live(request, hosts)
+        live = self._claims_to_respect(request, hosts)
         reserved = resolver_address(self.network)
         if request.ip is not None and unpack(request.ip) == reserved:
             raise Refusal(f"{reserved} is the address of AppSwitch's resolver: choose another --ip")
@@ -248,14 +240,17 @@ class Registry:
         self.entries[number] = entry
         return entry
 
-    def _claim_ports(self, entry: ProgramEntry, hosts: ClusterClaims | None) -> tuple[GatewayPort, ...]:
+    def _claim_ports(self, entry: ProgramEntry, hosts: Table | None) -> tuple[GatewayPort, ...]:
+        """Return the program's gateway ports, each with a stamp that orders rival claims to it. Raises Refusal."""
         if hosts is None:
             raise Refusal("--at needs a cluster, and this switch is not in one: join one, or leave --at out")
         host_name = hosts.own_name()
-        local = [item for other in self._holding() for item in other.publications(host_name)]
-        return publishing.claim(entry.publications(host_name), local, hosts.records, host_name)
+        existing = [item for item in gateways.publications(hosts.records, host_name) if item.host != host_name]
+        existing += [item for other in self._holding() for item in other.publications(host_name)]
+        known_gateways = gateways.gateways(hosts.records, host_name)
+        return tuple(publication.claim(item, known_gateways, existing) for item in entry.publications(host_name))
 
-    def _live(self, request: ProgramRequest, hosts: ClusterClaims | None) -> dict[bytes, list[Claim]]:
+    def _claims_to_respect(self, request: ProgramRequest, hosts: Table | None) -> dict[bytes, list[Claim]]:
         """Return the claims that the request must respect, by virtual IP. The address of its name comes last."""
         live: dict[bytes, list[Claim]] = {}
         for entry in self.entries.values():

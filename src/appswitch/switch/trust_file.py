@@ -21,11 +21,11 @@ _FORMAT = 1
 
 @dataclass(repr=False)
 class TrustState:
-    """The file's content, by JSON key. Only an admin host has `authority_secret`."""
+    """The file's content, by JSON key. `label` is the cluster's ID. Only an admin host has `authority_secret`."""
 
     label: str
-    secret: bytes
-    tunnel_secret: bytes
+    secret: bytes  # this host's private signing key
+    tunnel_secret: bytes  # its private WireGuard key
     authority: bytes = b""  # the certificate of the cluster's authority, once this host has enrolled
     authority_secret: bytes = b""
     statements: list[bytes] = field(default_factory=list)
@@ -74,10 +74,8 @@ def load(membership_path: str) -> TrustState | None:
 
 def save(membership_path: str, state: TrustState) -> None:
     """Save the state atomically. Raises SwitchError."""
-    path, text = (
-        path_beside(membership_path),
-        json.dumps({"format": _FORMAT} | vars(state), default=lambda b: b64encode(b).decode()),
-    )
+    path = path_beside(membership_path)
+    text = json.dumps({"format": _FORMAT} | vars(state), default=lambda data: b64encode(data).decode())
     try:
         storage.write_atomically(path, text.encode())
     except OSError as error:
@@ -109,9 +107,8 @@ def remove_tunnel(membership_path: str) -> None:
 def remove(membership_path: str) -> bool:
     """Remove the tunnel and the file, and return whether the file existed. Raises SwitchError."""
     remove_tunnel(membership_path)
+    path = path_beside(membership_path)
     try:
-        return storage.remove_durably(path_beside(membership_path))
+        return storage.remove_durably(path)
     except OSError as error:
-        raise SwitchError(
-            f"cannot remove {path_beside(membership_path)} ({error.strerror}): remove it yourself"
-        ) from None
+        raise SwitchError(f"cannot remove {path} ({error.strerror}): remove it yourself") from None

@@ -30,10 +30,8 @@ REMEDY = "runs without network, because its switch has stopped: restart it"
 def save_survivors(run_dir: RunDir, *, crashed: bool = False) -> None:
     """Record the programs that outlived switches here. If `crashed`, the table may be damaged. Raises OSError."""
     survivors = running(run_dir)
-    records = []
-    if os.path.exists(f"{run_dir.table}/data.mdb"):
-        records = _in_a_child(lambda: _records(run_dir)) if crashed else _records(run_dir)
-    if records:
+    has_table = os.path.exists(f"{run_dir.table}/data.mdb")
+    if has_table and (records := _records_by_child(run_dir) if crashed else _records(run_dir)):
         survivors += match(records, _namespaces(), {row["net"] for row in survivors}, _has_address)
     _write(run_dir, survivors)
 
@@ -62,10 +60,9 @@ def startup_note(run_dir: RunDir, before: int) -> str:
     """Return the text that `up` appends to its output. `before` is the number of such programs before it started."""
     remaining = len(running(run_dir)) if before else 0
     adopted = f" It has adopted programs of an earlier switch ({before - remaining})." if before > remaining else ""
-    unserved = (
-        f" Programs of an earlier switch run without network ({remaining}): see `appswitch ps`." if remaining else ""
-    )
-    return adopted + unserved
+    if not remaining:
+        return adopted
+    return f"{adopted} Programs of an earlier switch run without network ({remaining}): see `appswitch ps`."
 
 
 def match(
@@ -103,15 +100,15 @@ def _records(run_dir: RunDir) -> list[Row]:
         return []
 
 
-def _in_a_child(load: Callable[[], list[Row]]) -> list[Row]:
-    """Call `load` in a forked process. Returns an empty list if it fails, or crashes on a damaged table."""
+def _records_by_child(run_dir: RunDir) -> list[Row]:
+    """Call `_records` in a forked process. Returns an empty list if it fails, or crashes on a damaged table."""
     read_fd, write_fd = os.pipe()
     if (child := os.fork()) == 0:
         try:
             faulthandler.disable()  # a crash is expected with such a file
             os.close(read_fd)
             with open(write_fd, "w", encoding="utf-8", errors="surrogatepass") as pipe:
-                json.dump(load(), pipe)
+                json.dump(_records(run_dir), pipe)
         finally:
             os._exit(0)
     os.close(write_fd)
@@ -134,7 +131,8 @@ def _namespaces() -> dict[int, dict[int, int]]:
         if net not in (0, ours):
             with suppress(OSError), open(f"{proc_dir}/stat", "rb") as stat, open(f"{proc_dir}/status", "rb") as status:
                 if b"\nSeccomp:\t2" in status.read():
-                    by_namespace.setdefault(net, {})[pid] = int(stat.read().rpartition(b")")[2].split()[19])
+                    fields = stat.read().rpartition(b")")[2].split()
+                    by_namespace.setdefault(net, {})[pid] = int(fields[19])  # starttime in proc_pid_stat(5)
     return by_namespace
 
 

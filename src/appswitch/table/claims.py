@@ -1,30 +1,33 @@
 """Stores the *claims* of all hosts in the service table. A claim says that a user's program has a name and virtual IP.
 
 Claims to one address can conflict. On each change, `virtual_ip.settle` *admits* the earliest, by logical timestamp
-(*stamp*), and *bars* those in conflict with it. The result is stored too, so that a reader needs only one lookup:
+(*stamp*), and *bars* those in conflict with it. The result is stored too, so that a reader needs only one lookup.
+The databases are:
 
-    claims    virtual IP + host ID -> [host, [[name, uid, derived, open, stamp], ...]]
+    claims    virtual IP + host ID -> [host, [the fields of each `Claim`: name, uid, derived, open, stamp]]
     owners    virtual IP -> [barred claims, admitted names]
     names     name -> [[stamp, host, virtual IP], ...], earliest first
-    meta      the latest stamp, this host's name, the name for which claims were last settled, and `epoch`
+    meta      the latest stamp, this host's name, and the host name for which claims were last settled
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
-from appswitch.model.identity import Claim
+from appswitch.model.identity import Claim, Identity
+from appswitch.model.service import Service
 from appswitch.model.virtual_ip import settle
 from appswitch.table.codec import OWN_HOST_ID, host_id, pack, unpack
-from appswitch.table.generations import Generations
-from appswitch.table.writing import TableWriter
+from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The number of other hosts' virtual IPs that are written in one transaction.
 BATCH_SIZE = 10
 _VIP_SIZE = 16
-_STAMP, _SELF, _SETTLED, _EPOCH = b"stamp", b"self", b"settled", b"epoch"
+_STAMP, _SELF, _SETTLED = b"stamp", b"self", b"settled"
+#: Longer names cannot be claimed, and might exceed LMDB's limit for a key.
+_NAME_LENGTH_LIMIT = 400
 
 #: The prefix of the stored value for a virtual IP without barred claims. Every lookup tests it, to avoid unpacking.
 _NONE_BARRED = pack([[], []])[:2]
@@ -34,16 +37,16 @@ Barred = list[tuple[bytes, str | None, int]]
 
 
 class Claims:
-    """The claims databases in the LMDB environment of a `Table`. In arguments, the host "" is this host."""
+    """The claims databases. In arguments, the host "" is this host, and `txn` is an LMDB transaction."""
 
-    def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
-        self._writer, self._generations = writer, generations
-        self._claims = env.open_db(b"claims", create=create)
+    def __init__(self, storage: TableStorage) -> None:
+        self._storage = storage
+        self._claims = storage.open(b"claims")
         #: An index of the virtual IPs that this host claims, which are few among many.
-        self._own = env.open_db(b"own claims", create=create)
-        self._owners = env.open_db(b"owners", create=create)
-        self._names = env.open_db(b"names", create=create)
-        self._meta = env.open_db(b"meta", create=create)
+        self._own = storage.open(b"own claims")
+        self._owners = storage.open(b"owners")
+        self._names = storage.open(b"names")
+        self._meta = storage.open(b"meta")
         self.databases = (self._claims, self._own, self._owners, self._names, self._meta)
         #: Called with a virtual IP, its admitted claims and the transaction whenever those claims may have changed.
         self.on_settled: Callable[[bytes, Sequence[Claim], Any], None] = lambda vip, admitted, txn: None
@@ -66,7 +69,7 @@ class Claims:
         return list(txn.cursor(self._owners).iternext(values=False))
 
     def vip_of(self, name: str, txn: Any) -> bytes | None:
-        value = txn.get(_name_key(name), db=self._names) if 0 < len(name) < 400 else None
+        value = txn.get(_name_key(name), db=self._names) if 0 < len(name) < _NAME_LENGTH_LIMIT else None
         return None if value is None else bytes(unpack(value)[0][2])
 
     def admitted(self, vip: bytes, txn: Any) -> list[Claim]:
@@ -94,14 +97,6 @@ class Claims:
     def hosts(self, txn: Any) -> set[str]:
         return {unpack(value)[0] for value in one_of_each_host(txn.cursor(self._claims), lambda key: key[_VIP_SIZE:])}
 
-    def epoch(self, txn: Any) -> int:
-        """Return the number that grows with each start of this host's replication (cluster.replica), or 0."""
-        value = txn.get(_EPOCH, db=self._meta)
-        return 0 if value is None else int(unpack(value))
-
-    def set_epoch(self, epoch: int, txn: Any) -> None:
-        txn.put(_EPOCH, pack(epoch), db=self._meta)
-
     # writers -----------------------------------------------------------------------------------------
 
     def set_own(self, vip: bytes, claims: Sequence[Claim], txn: Any) -> None:
@@ -120,9 +115,8 @@ class Claims:
         """Write another host's claims in batches. An empty list releases a virtual IP."""
         if host_id(host) == OWN_HOST_ID or any(claim.host != host for claims in changes.values() for claim in claims):
             raise ValueError(f"claims that are not of host {host!r}")
-        items = list(changes.items())
-        for batch in self._writer.batches(items, BATCH_SIZE):
-            with self._writer.transaction() as txn:
+        for batch in self._storage.batches(list(changes.items()), BATCH_SIZE):
+            with self._storage.transaction() as txn:
                 latest = before = self._latest_stamp(txn)
                 for vip, claims in batch:
                     latest = max([latest, *(claim.stamp for claim in claims)])
@@ -132,37 +126,29 @@ class Claims:
 
     def set_own_name(self, name: str) -> None:
         """Set this host's member name ("" outside a cluster), which breaks ties, and settle its claims again."""
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             if bytes(txn.get(_SETTLED, b"", db=self._meta)).decode() == name:
                 return
             txn.put(_SELF, name.encode(), db=self._meta)
-            self._generations.all_changed(txn)  # policy rules can select by host name
+            self._storage.generations.all_changed(txn)  # policy rules can select by host name
             vips = self.vips_of("", txn)  # the name cannot affect other addresses
-        for batch in self._writer.batches(vips, BATCH_SIZE):
-            with self._writer.transaction() as txn:
+        for batch in self._storage.batches(vips, BATCH_SIZE):
+            with self._storage.transaction() as txn:
                 for vip in batch:
                     self._settle(vip, txn)
-        with self._writer.transaction() as txn:  # written last, so that the work is repeated after a crash
+        with self._storage.transaction() as txn:  # written last, so that the work is repeated after a crash
             txn.put(_SETTLED, name.encode(), db=self._meta)
 
-    # ---------------------------------------------------------------------------------------------------
-
     def _write(self, host: str, vip: bytes, claims: Sequence[Claim], txn: Any) -> None:
-        key = vip + host_id(host)
-        if claims:
-            fields = [[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims]
-            txn.put(key, pack([host, fields]), db=self._claims)
-        else:
-            txn.delete(key, db=self._claims)
-        if not host and claims:
-            txn.put(vip, b"", db=self._own)
-        elif not host:
-            txn.delete(vip, db=self._own)
+        fields = [[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims]
+        put_or_delete(txn, self._claims, vip + host_id(host), pack([host, fields]) if claims else None)
+        if not host:
+            put_or_delete(txn, self._own, vip, b"" if claims else None)
         self._settle(vip, txn)
 
     def _settle(self, vip: bytes, txn: Any) -> None:
         """Recompute the stored result for a virtual IP from all claims to it."""
-        self._generations.changed(vip, txn)
+        self._storage.generations.changed(vip, txn)
         old_names = self.names(vip, txn)
         this_host = self.own_name(txn)
         admitted, barred = settle(self._all_claims(vip, this_host, txn))
@@ -189,21 +175,12 @@ class Claims:
         addresses = [item for item in (unpack(value) if value is not None else []) if item[2] != vip]
         if claim is not None:
             addresses.append([claim.stamp, claim.host, vip])
-        if addresses:
-            txn.put(key, pack(sorted(addresses)), db=self._names)
-        elif value is not None:
-            txn.delete(key, db=self._names)
+        put_or_delete(txn, self._names, key, pack(sorted(addresses)) if addresses else None)
 
-    def _all_claims(self, vip: bytes, own: str, txn: Any) -> list[Claim]:
+    def _all_claims(self, vip: bytes, this_host: str, txn: Any) -> list[Claim]:
         """Return every host's claims to a virtual IP, with this host's under its member name."""
-        claims: list[Claim] = []
-        cursor = txn.cursor(self._claims)
-        if cursor.set_range(vip):
-            for key, value in cursor:
-                if key[:_VIP_SIZE] != vip:
-                    break
-                claims += _decode(vip, value)
-        return [replace(claim, host=own) if claim.host == "" else claim for claim in claims]
+        claims = [claim for _, value in with_prefix(txn, self._claims, vip) for claim in _decode(vip, value)]
+        return [replace(claim, host=this_host) if claim.host == "" else claim for claim in claims]
 
     def own_name(self, txn: Any) -> str:
         return bytes(txn.get(_SELF, b"", db=self._meta)).decode()
@@ -232,11 +209,11 @@ def _decode(vip: bytes, value: bytes) -> list[Claim]:
     return [Claim(name, vip, uid, derived, open_, stamp, host) for name, uid, derived, open_, stamp in fields]
 
 
-def visible_rows(rows: Iterable[Any], barred: Barred, client: tuple[bytes, str | None, int] | None) -> list[Any]:
-    """Return the rows that `client` (virtual IP, name, uid) sees: if barred, its own; otherwise all but the barred."""
-    barred_claimants = {(name, uid) for _, name, uid in barred}
-    rows = list(rows)
+def visible_rows(rows: list[Service], barred: Barred, client: Identity | None) -> list[Service]:
+    """Return the rows of one virtual IP that `client` sees: if it is barred, its own; otherwise all but the barred."""
     barred_rows = [row for row in rows if (host_id(row.host), row.name, row.uid) in set(barred)]
-    if client is not None and barred_rows and client[0] == barred_rows[0].vip and client[1:] in barred_claimants:
-        return [row for row in barred_rows if (row.name, row.uid) == client[1:]]
+    if client is not None and barred_rows and client.vip == barred_rows[0].vip:
+        claimant = client.name, client.uid
+        if claimant in {(name, uid) for _, name, uid in barred}:
+            return [row for row in barred_rows if (row.name, row.uid) == claimant]
     return [row for row in rows if row not in barred_rows]

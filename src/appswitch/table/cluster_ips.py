@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from appswitch.model.containers.sandbox import PodFacts
 from appswitch.model.routing.cluster_ip import Address, ClusterIp
-from appswitch.table.codec import open_new_database, pack, unpack
-from appswitch.table.generations import Generations
-from appswitch.table.writing import TableWriter
+from appswitch.table.codec import pack, unpack
+from appswitch.table.storage import TableStorage, put_or_delete
 
 #: Exists while the agent keeps renewing its lease, and holds its report on pods. Other keys are an address and port.
 _LEASE_KEY = b"active"
@@ -17,15 +15,15 @@ _BATCH_SIZE = 64
 
 
 class ClusterIps:
-    def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
-        self._env, self._writer, self._generations = env, writer, generations
-        self.database = open_new_database(env, b"cluster-ips", create=create)
+    def __init__(self, storage: TableStorage) -> None:
+        self._storage = storage
+        self.database = storage.open_optional(b"cluster-ips")
 
     def get(self, address: bytes, port: int) -> ClusterIp | None:
         """Return the Service at an address and port, or None if there is none or the lease has expired."""
         if self.database is None:
             return None
-        with self._env.begin(db=self.database) as txn:
+        with self._storage.begin(db=self.database) as txn:
             value = txn.get(_key((address, port)))
             if value is None or not txn.cursor().set_key(_LEASE_KEY):
                 return None
@@ -34,28 +32,26 @@ class ClusterIps:
 
     def has(self, address: bytes, port: int) -> bool:
         """Return whether the last report had this address and port, even if its lease has expired."""
-        with self._env.begin(db=self.database) as txn:
+        with self._storage.begin(db=self.database) as txn:
             return txn.get(_key((address, port))) is not None
 
     def addresses(self) -> set[Address]:
-        with self._env.begin(db=self.database) as txn:
+        with self._storage.begin(db=self.database) as txn:
             keys = txn.cursor().iternext(keys=True, values=False)
             return {(key[:16], int.from_bytes(key[16:], "big")) for key in keys if key != _LEASE_KEY}
 
     def update(self, changes: Mapping[Address, ClusterIp | None]) -> None:
         """Write entries; None deletes one. Raises OSError if the disk is full."""
-        for batch in self._writer.batches(list(changes.items()), _BATCH_SIZE):
-            with self._writer.transaction() as txn:
+        for batch in self._storage.batches(list(changes.items()), _BATCH_SIZE):
+            with self._storage.transaction() as txn:
                 for address, service in batch:
-                    if service is None:
-                        txn.delete(_key(address), db=self.database)
-                    else:
-                        txn.put(_key(address), pack([service.name, service.endpoints]), db=self.database)
-                    self._generations.changed(address[0], txn)
+                    value = None if service is None else pack([service.name, service.endpoints])
+                    put_or_delete(txn, self.database, _key(address), value)
+                    self._storage.generations.changed(address[0], txn)
 
     def leased_pods(self) -> dict[str, PodFacts] | None:
         """Return the reported pods, for a restarted supervisor, or None if there is no lease."""
-        with self._env.begin(db=self.database) as txn:
+        with self._storage.begin(db=self.database) as txn:
             value = txn.get(_LEASE_KEY)
         if value is None:
             return None
@@ -63,14 +59,14 @@ class ClusterIps:
 
     def set_lease(self, pods: Mapping[str, PodFacts] | None) -> None:
         """Start or renew the lease, which enables the ClusterIPs; None ends it. Raises OSError if the disk is full."""
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             if pods is None:
                 changed = txn.delete(_LEASE_KEY, db=self.database)
             else:
                 value = pack({key: list(facts) for key, facts in pods.items()})
                 changed = txn.replace(_LEASE_KEY, value, db=self.database) is None
             if changed:
-                self._generations.all_changed(txn)
+                self._storage.generations.all_changed(txn)
 
 
 def _key(address: Address) -> bytes:

@@ -11,7 +11,6 @@ from dataclasses import fields
 from functools import lru_cache
 from typing import Any
 
-import lmdb
 import msgpack
 
 from appswitch.model.service import Service
@@ -65,14 +64,6 @@ def read_service(value: bytes) -> Service:
 #: A cached `read_service`, because every connect reads the same few rows. The size fits the processor's cache: with
 #: thousands of entries, a miss costs 50% more than having no cache.
 decode_service = lru_cache(maxsize=256)(read_service)
-
-
-def open_new_database(env: lmdb.Environment, name: bytes, *, create: bool) -> Any:
-    """Open a database that released versions lack. Return None to a reader until a writer has created it."""
-    try:
-        return env.open_db(name, create=create)
-    except lmdb.NotFoundError:
-        return None
 
 
 def pack(value: Any) -> bytes:

@@ -16,7 +16,7 @@ from appswitch.table import changes
 
 #: Kinds for `changes`. REQUEST: a process waits for the maps. DONE: they were written, or a listener was closed.
 REQUEST, DONE = "compile", "compiled"
-#: The kind of record that lists a host's gates (listeners guarded by BPF) to which other hosts may connect.
+#: The kind of replicated record that lists a host's BPF-guarded listeners to which other hosts may connect.
 GATES = "gates"
 #: The maximum number of seconds to wait for the maps.
 TIMEOUT = 2.0

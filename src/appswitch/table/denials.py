@@ -9,17 +9,17 @@ from typing import Any
 
 from appswitch.model.identity import Tags
 from appswitch.table.codec import pack, unpack
-from appswitch.table.writing import TableWriter
+from appswitch.table.storage import TableStorage
 
 MAX_DENIALS = 1000
 _IDENTIFYING_FIELDS = "client", "program", "tags", "service", "destination", "port", "rule"
 
 
 class Denials:
-    def __init__(self, env: Any, writer: TableWriter, *, create: bool) -> None:
-        self._env, self._writer = env, writer
-        self.database = env.open_db(b"denials", create=create)
-        self._keys = env.open_db(b"denial-keys", create=create)
+    def __init__(self, storage: TableStorage) -> None:
+        self._storage = storage
+        #: The records by sequence number, and each one's sequence number by the digest of its identifying fields.
+        self.database, self._keys = storage.open(b"denials"), storage.open(b"denial-keys")
 
     def add(
         self, *, client: str, program: int, tags: Tags, service: str, destination: str, port: int, rule: str
@@ -28,7 +28,7 @@ class Denials:
         values = client, program, [f"{key}={value}" for key, value in tags], service, destination, port, rule
         record: dict[str, Any] = dict(zip(_IDENTIFYING_FIELDS, values, strict=True), time=time.time())
         digest = _digest(record)
-        with suppress(OSError), self._writer.transaction() as txn:
+        with suppress(OSError), self._storage.transaction() as txn:
             cursor = txn.cursor(self.database)
             key = (int.from_bytes(cursor.key()) + 1 if cursor.last() else 1).to_bytes(8)
             previous_key = txn.replace(digest, key, db=self._keys)
@@ -42,7 +42,7 @@ class Denials:
 
     def all(self) -> list[dict[str, Any]]:
         """Return all denials, oldest first."""
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             return [_decode(value) for _, value in txn.cursor(self.database)]
 
 

@@ -1,6 +1,6 @@
 """Records the DNS names that clients resolved to outside addresses, so that listings of flows can show them.
 
-The relay writes them to a ring (`history.py`) in the table's directory.
+The process that answers DNS queries writes them to a ring buffer (`history.py`) in the table's directory.
 """
 
 from __future__ import annotations
@@ -39,7 +39,8 @@ class DnsNameWriter:
             return
         generation = self._ring.generation
         self._ring.add(now(), self._ring.describe((client, unpack(pack(str(ip_address(address)))), name)))
-        if self._ring.generation != generation or len(self._written) >= _LAYOUT.records // 2:
+        is_overwriting = self._ring.generation != generation
+        if is_overwriting or len(self._written) >= _LAYOUT.records // 2:
             self._written.clear()  # so that names still in use are written again
         self._written[client, address] = name
 

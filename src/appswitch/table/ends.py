@@ -18,18 +18,20 @@ from typing import Final
 
 from appswitch.linux.storage import reserve
 
+#: The kinds of ends: a Unix pair, or TCP, on this host; to the outside; to or from another host; from the outside.
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5
 KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: "ingress"}
 #: The kinds of ends that are sockets in the host's own network namespace.
 HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS)
-_SERVER, _CLOSED = 1, 2
+_SERVER, _CLOSED = 1, 2  # the bits of a record's flags
 _FLAGS_OFFSET = 14
-_RECORD = struct.Struct("=QIBBHHH16s16s12x")
+_RECORD = struct.Struct("=QIBBHHH16s16s12x")  # see `_unpack`
 _COOKIE = struct.Struct("=Q")
 _INITIAL_SLOTS = 4096
 #: The initial size in bytes of the file of ends.
 INITIAL_SIZE = _INITIAL_SLOTS * _RECORD.size
 
+#: Values of socket options, by level and name.
 Options = dict[tuple[int, int], bytes]
 
 
@@ -80,7 +82,7 @@ class Ends:
         self.get = self._by_cookie.get
 
     def add(self, end: End, connected: bool = True) -> None:
-        """Add an end. Unless `connected`, the file has it as closed until `note_closed(cookie, False)` is called."""
+        """Add an end. Unless `connected`, the file has it as closed until `persist_closed` says otherwise."""
         if not self._free:
             self._free_slots()
         self._by_cookie[end.cookie] = end
@@ -129,7 +131,7 @@ class Ends:
                 cookies.add(end.cookie)
         return cookies
 
-    def note_closed(self, cookie: int, closed: bool = True) -> None:
+    def persist_closed(self, cookie: int, closed: bool = True) -> None:
         """Record in the file whether a restarted worker must treat this end as not connected."""
         end = self._by_cookie.get(cookie)
         if end is not None and end.slot >= 0:
@@ -177,8 +179,7 @@ def read_ends(path: str) -> Iterator[End]:
     with open(path, "rb") as file:
         data = file.read()
     for offset in range(0, len(data) - _RECORD.size + 1, _RECORD.size):
-        end = _unpack(data, offset)
-        if end is not None:
+        if (end := _unpack(data, offset)) is not None:
             yield end
 
 

@@ -1,7 +1,8 @@
 """Stores the recent flows (outcomes of connects). Each process that decides has its own file beside the service table.
 
-A file has one ring (`history.py`) for allowed flows and one for all others, so that a busy host keeps its few refusals.
-Totals for each service and verdict follow: a name, the sum of setup times, and a histogram by powers of two.
+A file has one ring buffer (`history.py`) for allowed flows and one for all others, so that a busy host keeps its few
+refusals. Totals for each service and verdict follow: a name, the sum of setup times, and a histogram by powers of two.
+A `Reach` is the routing decision that lets a program connect to a service, and a `row` is an instance of that service.
 """
 
 from __future__ import annotations
@@ -74,7 +75,7 @@ class Recorder:
         timestamp = now()
         for index in range(min(count, ALLOWED_RING.records)):
             ring.add(timestamp + index, reference)
-        self.totals[total + 1] += count
+        self.totals[total + 1] += count  # the histogram's first bucket counts flows that were not timed
 
     def reached(self, program: int, reach: Reach, row: Service, transport: str, started_at: int) -> None:
         """Record a successful connect to the instance `row`. Faster than `add` if the decision `reach` is cached."""

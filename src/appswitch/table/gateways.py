@@ -18,10 +18,12 @@ from appswitch.table.records import Records
 GATEWAY, PUBLICATION = "gateway", "publication"
 #: A kind for `table.changes`: a program has moved to another egress gateway.
 FAILOVER = "failover"
+#: The position of the TCP and UDP endpoints in a gateway's record.
+_ENDPOINTS = slice(4, 6)
 
 
 def put_gateway(records: Records, gateway: Gateway) -> None:
-    records.put(GATEWAY, "", gateway[1:])
+    records.put(GATEWAY, "", gateway[1:])  # all fields but the host, which is the record's author
 
 
 def put_publications(records: Records, number: int, program: dict[str, Any] | None) -> None:
@@ -59,7 +61,7 @@ def gateways(records: Records, own_host: str) -> list[Gateway]:
 def real_addresses(value: Any) -> list[str]:
     """Return the addresses to which a gateway's record directs other hosts."""
     try:
-        return [endpoint.address[0] for item in value[4:6] if (endpoint := _parse_endpoint(item))]
+        return [endpoint.address[0] for item in value[_ENDPOINTS] if (endpoint := _parse_endpoint(item))]
     except (TypeError, ValueError, LookupError):
         return []
 

@@ -14,9 +14,8 @@ _ALL = b"all"
 
 
 class Generations:
-    def __init__(self, env: Any, *, create: bool) -> None:
-        self._buckets = env.open_db(b"generations", create=create)
-        self.database = self._buckets
+    def __init__(self, database: Any) -> None:
+        self.database = database
         #: Set by every change. The table clears it after waking the watchers.
         self.is_dirty = False
         #: Like `is_dirty`, for changes that affect every virtual IP.
@@ -24,21 +23,21 @@ class Generations:
 
     def of(self, vip: bytes, txn: Any) -> int:
         """Return the last generation that may have affected this virtual IP, or 0 if there was none."""
-        return max(int.from_bytes(txn.get(_bucket_key(vip), b"", db=self._buckets), "big"), self.of_all(txn))
+        return max(int.from_bytes(txn.get(_bucket_key(vip), b"", db=self.database), "big"), self.of_all(txn))
 
     def of_all(self, txn: Any) -> int:
         """Return the last generation that affected every virtual IP."""
-        return int.from_bytes(txn.get(_ALL, b"", db=self._buckets), "big")
+        return int.from_bytes(txn.get(_ALL, b"", db=self.database), "big")
 
     def all_changed(self, txn: Any) -> None:
         """Record that this transaction affects every virtual IP, as a change of the policy or its inputs does."""
         self.is_dirty = self.is_all_dirty = True
-        txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self._buckets)
+        txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self.database)
 
     def changed(self, vip: bytes, txn: Any) -> None:
         """Record that this transaction affects one virtual IP."""
         self.is_dirty = True
-        txn.put(_bucket_key(vip), int(txn.id()).to_bytes(8, "big"), db=self._buckets)
+        txn.put(_bucket_key(vip), int(txn.id()).to_bytes(8, "big"), db=self.database)
 
 
 def _bucket_key(vip: bytes) -> bytes:

@@ -96,8 +96,8 @@ class Reading(NamedTuple):
 
 def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
     """Return the records that the reader has not seen. `seen` maps ring IDs to the number of records already read."""
-    count, _, number, _ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
-    ring_id = f"{number:x}"
+    count, _, id_number, _ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
+    ring_id = f"{id_number:x}"
     first_unseen = min(count, max(0, seen.get(ring_id, 0)))
     if first_unseen == count:
         return Reading(ring_id, count, [], {}, 0)

@@ -2,7 +2,8 @@
 
 The client matters because a container's name may be scoped by its Compose project or namespace (`db.shop` for `db`),
 and because containers that their engine (Docker, Kubernetes) keeps apart must not see each other's names. A *sandbox*
-is a container's or pod's network namespace. A `plain` container has no `appswitch.*` label.
+is a container's or pod's network namespace. A `plain` container has no `appswitch.*` label, and its `owner` is its
+project or namespace. A *claim* is a program's hold on a name and virtual IP.
 """
 
 from __future__ import annotations
@@ -10,13 +11,40 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
+from appswitch.model.address import pack, unpack
 from appswitch.model.containers import engine_tags
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.sandbox import Sandbox
-from appswitch.model.identity import Identity, Tags
+from appswitch.model.identity import Identity, Tags, vip_behind
 from appswitch.model.policy.groups import check
 from appswitch.model.service import TCP
+from appswitch.model.states import OPEN
 from appswitch.table.store import Table
+
+
+class TableDirectory:
+    """The lookups that the DNS resolver (`dns.answers`) makes regardless of the client."""
+
+    def __init__(self, table: Table) -> None:
+        self._table = table
+
+    def addresses(self, name: str) -> list[str] | None:
+        vip = self._table.vip_of(name)
+        return None if vip is None else [unpack(vip)]
+
+    def names(self, address: str) -> list[str]:
+        try:
+            return self._table.names_of(vip_behind(pack(address))) or []
+        except ValueError:
+            return []
+
+    def serves(self, name: str, protocol: int, port: int) -> bool:
+        """Return whether a name has an instance that accepts other programs' connections at this port."""
+        vip = self._table.vip_of(name)
+        if vip is None:
+            return False
+        rows, _ = self._table.lookup(vip, port, protocol)
+        return any(row.state in OPEN and not row.own_only for row in rows)
 
 
 class Match(NamedTuple):
@@ -44,7 +72,7 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
         if not (sandbox.pod and container is not None and container.in_pod and container.plain)
         and not _is_other_project(container, sandbox)
         and _may_reach(table, client, sandbox)
-        and _may_answer_to(table, name, [(sandbox.host, 0)])
+        and _may_answer_to(table, name, [(sandbox.host, 0)])  # root runs the containers
     }
     return sorted(by_vip.values())
 
@@ -76,11 +104,9 @@ def _exact_match(table: Table, name: str, client: Identity, container: Container
     projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
     for full_name in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
         vip = table.vip_of(full_name)
-        if vip is not None and full_name != name and not _may_answer_to(table, name, _claimants(table, vip)):
+        if vip is None or (full_name != name and not _may_answer_to(table, name, _claimants(table, vip))):
             continue
-        if vip is not None and not (
-            container is not None and container.plain and _is_hidden(table, client, container, vip)
-        ):
+        if not (container is not None and container.plain and _is_hidden(table, client, container, vip)):
             return Match(full_name, vip)
     return None
 

@@ -1,4 +1,7 @@
-"""Records the outcome of a connection: its flow (for `appswitch flows`), its counter, and any denial or audit entry."""
+"""Records the outcome of a connection: its flow (for `appswitch flows`), its counter, and any denial or audit entry.
+
+A `Party` is a client as the policy sees it, a `row` is an instance of a service, and `to` is the address dialed.
+"""
 
 from __future__ import annotations
 
@@ -76,19 +79,17 @@ class Outcomes(Recorder):
         names = self._table.names_of(vip_behind(source)) if client.groups_only else None
         return client._replace(name=names[0] if names else client.name or unpack(source))
 
-    def admit_outsider(
-        self, address: bytes, rows: list[Service], rule_prefix: str = "", *, per_datagram: bool = False
-    ) -> list[Service]:
-        """Return the instances that policy lets an outside client reach. If there are none, record the denial.
-
-        With `per_datagram` the check repeats for each packet, so the denial is stored without a flow or a count.
-        """
-        return self.admit(outsider(address), rows, rule_prefix, per_datagram=per_datagram)
+    def admit_outsider(self, address: bytes, rows: list[Service], rule_prefix: str = "") -> list[Service]:
+        """Like `admit`, for a client outside AppSwitch."""
+        return self.admit(outsider(address), rows, rule_prefix)
 
     def admit(
         self, client: Party, rows: list[Service], rule_prefix: str = "", *, per_datagram: bool = False
     ) -> list[Service]:
-        """Like `admit_outsider`, but for any party, such as a container that connected over its engine's network."""
+        """Return the instances that policy lets a client reach. If there are none, record the denial.
+
+        With `per_datagram` the check repeats for each packet, so the denial is stored without a flow or a count.
+        """
         access = self._table.policy.access()
         if (access.policy is None and client.outside) or not rows:
             return rows

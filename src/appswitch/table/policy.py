@@ -1,23 +1,29 @@
-"""Stores the compiled policy that is in force on this host, for all processes that make access decisions."""
+"""Stores the compiled policy that is in force on this host, for all processes that make access decisions.
+
+A policy's *owners* are its [[owner]] entries, which reserve names for users and hosts. The virtual IPs that such names
+currently have are reserved too (*held*). A *generation* is a number that changes with the data that it covers.
+"""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import cache
+from ipaddress import IPv4Network
 from typing import Any
 
+import msgpack
+
 from appswitch.model import capabilities
-from appswitch.model.policy.owners import NO_OWNERS, Owners
+from appswitch.model.identity import Claim
+from appswitch.model.policy.owners import NO_OWNERS, Owner, Owners
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.rule_index import RuleIndex
 from appswitch.model.policy.verdict import Access, Policy
 from appswitch.table.claims import Claims
 from appswitch.table.codec import pack, unpack
-from appswitch.table.generations import Generations
-from appswitch.table.owners import StoredOwners
 from appswitch.table.records import Records
-from appswitch.table.writing import TableWriter
+from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The kind of record that maps a host's user IDs to names.
 USERS = "users"
@@ -26,55 +32,54 @@ USERS = "users"
 CAPABILITIES = ""
 #: A kind for `changes`: established connections must be checked against the policy again.
 CUT = "policy-cut"
+#: Keys of the database. "head" holds [transaction ID, title, default action, line of the default].
 _HEAD, _RULES = b"head", b"rules"
+#: Released versions ignore these. "owners" holds [title, virtual range, entries]. The prefix precedes an address.
+_OWNERS, _HELD_PREFIX = b"owners", b"owners-held/"
 
 
 class PolicyTable:
-    def __init__(
-        self,
-        env: Any,
-        writer: TableWriter,
-        generations: Generations,
-        records: Records,
-        claims: Claims,
-        *,
-        create: bool,
-    ) -> None:
-        self._env, self._writer, self._generations = env, writer, generations
-        self._records, self._own_name = records, claims.own_name
-        self.database = env.open_db(b"policy", create=create)
+    def __init__(self, storage: TableStorage, records: Records, claims: Claims) -> None:
+        self._storage, self._generations, self._records, self._claims = storage, storage.generations, records, claims
+        self.database = storage.open(b"policy")
         self._access, self._access_generation, self._head = Access(), -1, None
-        self._stored_owners = StoredOwners(self.database, claims, generations, self.claimant)
         self._owners, self._owners_generation = NO_OWNERS, -1
-        records.in_transaction[USERS] = generations.all_changed
+        #: The last results of `_read_entries`, with the bytes that it parsed, and of `_read_owners`.
+        self._packed_entries: bytes | None = None
+        self._entries = self._entries_with_held = NO_OWNERS
+        records.in_transaction[USERS] = storage.generations.all_changed
+        claims.on_settled = self._update_held
 
     def access(self) -> Access:
         """Return the current `Access`. It is cached until the policy or an input changes, so this takes 1 or 2 µs."""
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             generation = self._generations.of_all(txn)
             if generation != self._access_generation:
                 policy, head = self._access.policy, txn.get(_HEAD, db=self.database)
                 if head != self._head:
                     _, title, *default = unpack(head)
                     policy = Policy(title, RuleIndex(txn.get(_RULES, db=self.database)), *default)
-                policy = policy and policy._replace(owners=self._stored_owners.read(txn))
+                policy = policy and policy._replace(owners=self._read_owners(txn))
                 self._access = Access(policy, self._host(txn), cache(self._user_name), cache(self.capabilities))
                 self._access_generation, self._head = generation, head
         return self._access
 
     def owners(self) -> Owners:
         """Return the policy's owners without loading its rules. They are cached until they change."""
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             generation = self._generations.of_all(txn)
             if generation != self._owners_generation:
-                self._owners, self._owners_generation = self._stored_owners.read(txn), generation
+                self._owners, self._owners_generation = self._read_owners(txn), generation
         return self._owners
 
     def lacks_owners(self) -> bool:
         """Return whether the policy was stored, before an upgrade, by a release that ignores owners."""
-        with self._env.begin() as txn:
-            head = txn.get(_HEAD, db=self.database)
-            return head is not None and unpack(head)[1] != self._stored_owners.title(txn)
+        with self._storage.begin() as txn:
+            head, owners = txn.get(_HEAD, db=self.database), txn.get(_OWNERS, db=self.database)
+        if head is None:
+            return False
+        _, title, *_ = unpack(head)
+        return owners is None or unpack(owners)[0] != title
 
     def claimant(self, host: str, uid: int) -> Party:
         """Return the party that owners check for a user of a host ("" for this one)."""
@@ -82,13 +87,13 @@ class PolicyTable:
 
     def host(self) -> str:
         """Return the name by which the policy selects this host."""
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             return self._host(txn)
 
     def put(self, title: str, rules: bytes, default: str, default_line: int, owners: Owners = NO_OWNERS) -> bool:
         """Enforce `rules`, from `compile_rules`. Return False if unchanged. Raises OSError if the disk is full."""
-        with self._writer.transaction() as txn:
-            if not self._stored_owners.put(title, owners, txn) and txn.get(_RULES, db=self.database) == rules:
+        with self._storage.transaction() as txn:
+            if not self._put_owners(title, owners, txn) and txn.get(_RULES, db=self.database) == rules:
                 _, *head = unpack(txn.get(_HEAD, db=self.database))
                 if head == [title, default, default_line]:
                     return False
@@ -98,7 +103,7 @@ class PolicyTable:
         return True
 
     def _host(self, txn: Any) -> str:
-        return self._own_name(txn) or os.uname().nodename.partition(".")[0]
+        return self._claims.own_name(txn) or os.uname().nodename.partition(".")[0]
 
     def _user_name(self, host: str, uid: int) -> str | None:
         name = self._records.get(USERS, str(uid), host)
@@ -106,3 +111,55 @@ class PolicyTable:
 
     def capabilities(self, host: str) -> Collection[str]:
         return capabilities.of_host(self._records.get(USERS, CAPABILITIES, host)) if host else capabilities.CURRENT
+
+    def _read_owners(self, txn: Any) -> Owners:
+        """Return the owners. The same object is returned until the entries or the held addresses change."""
+        entries = self._read_entries(txn)
+        held = self._read_held(txn) if entries else {}
+        if self._entries_with_held.entries is not entries.entries or self._entries_with_held.held != held:
+            self._entries_with_held = entries.with_held(held)
+        return self._entries_with_held
+
+    def _put_owners(self, title: str, owners: Owners, txn: Any) -> bool:
+        """Store the owners of the policy `title`. Return whether the entries changed."""
+        before = self._read_entries(txn)
+        txn.put(_OWNERS, pack([title, str(owners.network), owners.entries]), db=self.database)
+        if before.entries == owners.entries:
+            return False
+        for vip in self._read_held(txn):
+            txn.delete(_HELD_PREFIX + vip, db=self.database)
+        for vip in self._claims.all_vips(txn) if owners else ():
+            self._update_held(vip, self._claims.admitted(vip, txn), txn)
+        return True
+
+    def _read_entries(self, txn: Any) -> Owners:
+        packed = txn.get(_OWNERS, db=self.database)
+        if packed is not None and packed != self._packed_entries:
+            title, network, entries = msgpack.unpackb(packed, use_list=False)
+            self._entries = (
+                Owners(list(map(Owner.from_fields, entries)), title, IPv4Network(network)) if entries else NO_OWNERS
+            )
+            self._packed_entries = packed
+        return NO_OWNERS if packed is None else self._entries
+
+    def _read_held(self, txn: Any) -> dict[bytes, list[str]]:
+        """Return the owned names that currently resolve to each address."""
+        stored = with_prefix(txn, self.database, _HELD_PREFIX)
+        return {key.removeprefix(_HELD_PREFIX): unpack(value) for key, value in stored}
+
+    def _update_held(self, vip: bytes, admitted: Sequence[Claim], txn: Any) -> None:
+        """Update the owned names of a virtual IP, after the programs that validly claim it have changed."""
+        if not (owners := self._read_entries(txn)):
+            return
+        own_host = self._claims.own_name(txn)
+        parties = (
+            self.claimant("" if claim.host == own_host else claim.host, claim.uid)._replace(
+                name=claim.name, address=vip
+            )
+            for claim in admitted
+        )
+        names = owners.names_to_hold(vip, parties)
+        value = pack(names) if names else None
+        if value != txn.get(_HELD_PREFIX + vip, db=self.database):
+            put_or_delete(txn, self.database, _HELD_PREFIX + vip, value)
+            self._generations.all_changed(txn)  # it also affects clients that have this address

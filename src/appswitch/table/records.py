@@ -6,17 +6,19 @@ A value is anything that MessagePack can encode. Readers must validate it, since
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.table import changes
 from appswitch.table.codec import host_id, pack, unpack
-from appswitch.table.writing import TableWriter
+from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
 #: The maximum sizes in bytes of a key and of a packed value.
 MAX_KEY_SIZE, MAX_VALUE_SIZE = 200, 65_000
 #: A kind of record, which says that the switch is going down while programs run, and the next one will adopt them.
 STANDBY = "standby"
+#: A kind of record, which says that the host takes no new connections. Released versions write none.
+DRAINED = "drained"
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
 RecordName = tuple[str, str]
@@ -36,13 +38,12 @@ def is_valid_name(kind: str, key: str) -> bool:
 
 
 class Records:
-    """The records database of the `Table` in `directory`. `notify_router` is called after a local record changes."""
+    """The records database. `notify_router` tells the replicating process that a local record has changed."""
 
-    def __init__(
-        self, env: Any, directory: str, writer: TableWriter, notify_router: Callable[[], None], *, create: bool
-    ) -> None:
-        self._env, self._directory, self._writer, self._notify_router = env, directory, writer, notify_router
-        self.database = env.open_db(b"records", create=create)
+    def __init__(self, storage: TableStorage, notify_router: Callable[[], None]) -> None:
+        self._storage, self._notify_router = storage, notify_router
+        #: Maps kind, host ID and key to [host, kind, key, packed value].
+        self.database = storage.open(b"records")
         #: Callbacks by kind, called once with each transaction that changes records of that kind.
         self.in_transaction: dict[str, Callable[[Any], None]] = {}
         #: Callbacks by kind, called for each changed record with its host, key, old and new value, and the transaction.
@@ -57,7 +58,7 @@ class Records:
             self._notify_router()
 
     def get(self, kind: str, key: str, host: str = "") -> Any:
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             return _value(txn.get(_key(kind, key, host), db=self.database))
 
     def has(self, kind: str, key: str, host: str, txn: Any) -> bool:
@@ -68,14 +69,14 @@ class Records:
         return [HostRecord(host, key, unpack(value)) for host, _, key, value in self._with_prefix(f"{kind}/".encode())]
 
     def watch(self, kind: str) -> changes.Watcher:
-        return changes.Watcher(self._directory, kind)
+        return changes.Watcher(self._storage.path, kind)
 
     # for the router
 
     def of_host(self, host: str) -> dict[RecordName, bytes]:
         """Return the packed values of all records of one host."""
         wanted = host_id(host)
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             keys = txn.cursor(self.database).iternext(values=False)
             stored = [
                 unpack(txn.get(key, db=self.database)) for key in keys if key.partition(b"/")[2].startswith(wanted)
@@ -88,7 +89,7 @@ class Records:
     def apply(self, host: str, values: Mapping[RecordName, bytes | None]) -> bool:
         """Write a host's packed values; None deletes one. Return whether anything changed."""
         changed = set()
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             for (kind, key), value in values.items():
                 db_key, stored = _key(kind, key, host), None if value is None else pack([host, kind, key, value])
                 if (before := txn.get(db_key, db=self.database)) == stored:
@@ -96,24 +97,16 @@ class Records:
                 changed.add(kind)
                 if kind in self.on_change:
                     self.on_change[kind](host, key, _value(before), _value(stored), txn)
-                if stored is None:
-                    txn.delete(db_key, db=self.database)
-                else:
-                    txn.put(db_key, stored, db=self.database)
+                put_or_delete(txn, self.database, db_key, stored)
             for kind in changed & self.in_transaction.keys():
                 self.in_transaction[kind](txn)
         for kind in changed:
-            changes.wake(self._directory, kind)
+            changes.wake(self._storage.path, kind)
         return bool(changed)
 
-    def _with_prefix(self, prefix: bytes) -> Iterator[tuple[str, str, str, bytes]]:
-        with self._env.begin() as txn:
-            cursor = txn.cursor(self.database)
-            if cursor.set_range(prefix):
-                for key, stored in cursor:
-                    if not key.startswith(prefix):
-                        return
-                    yield unpack(stored)
+    def _with_prefix(self, prefix: bytes) -> list[tuple[str, str, str, bytes]]:
+        with self._storage.begin() as txn:
+            return [unpack(stored) for _, stored in with_prefix(txn, self.database, prefix)]
 
 
 def _value(stored: bytes | None) -> Any:

@@ -1,7 +1,12 @@
-"""Reads from the service table what `model.routing.route` needs to decide where a connection goes, and calls it.
+"""Gathers from the service table the inputs of `route()`, the pure function that decides where a connection goes.
 
-A destination is a program's virtual IP, an address of a *sandbox* (a container's or pod's network namespace), or an
-outside address. `lookup` finds out which, `decide` applies routing and policy, and `connect` does both for TCP.
+A destination address is one of these:
+- a program's virtual IP, or loopback, which stands for the caller's own virtual IP;
+- the address that a container engine gave to a *sandbox*, which is a container's or pod's network namespace;
+- a Kubernetes ClusterIP;
+- any other address, which is outside AppSwitch.
+
+TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `Routes.lookup` and `Routes.decide`.
 """
 
 from __future__ import annotations
@@ -22,11 +27,11 @@ from appswitch.table.store import Table
 
 
 class Dependencies(NamedTuple):
-    """Tells a caller that caches a decision when to discard it."""
+    """What a decision was based on, so that a cache can tell when it is stale."""
 
-    #: Discard it when `Table.generation`, a change counter, moves for one of these. None means after any table write.
+    #: The decision is stale once the table's entries for one of these addresses change. If None, after any change.
     addresses: Sequence[bytes] | None
-    #: Discard it when `address in Routes.virtual`, which follows the host's routes, differs from this. None: never.
+    #: Whether the destination was in `Routes.virtual`; it is stale once that differs. None if that did not matter.
     virtual: bool | None = None
 
 
@@ -35,6 +40,7 @@ class Routes:
 
     def __init__(self, table: Table, virtual_range: str, gateways: Callable[[], Sequence[Service]]) -> None:
         self._table, self._gateways = table, gateways
+        #: The addresses that only AppSwitch assigns. This set changes with the host's routes.
         self.virtual = Virtual(virtual_range, is_routed)
 
     def connect(
@@ -46,48 +52,49 @@ class Routes:
         access: Access | None = None,
         is_live: Callable[[Service], bool] | None = None,
     ) -> tuple[Decision | Translate, Dependencies]:
-        """Decide a TCP connect, ignoring listeners that fail `is_live`. `access` overrides the current policy."""
+        """Decide where a TCP connect goes. For a ClusterIP, return a `Translate`: the caller must pick an endpoint.
+
+        `access` is a policy to apply instead of the current one. If `is_live` is given, only listeners that pass count.
+        """
         table, client = self._table, caller.identity
-        vip, visible_address = vip_and_destination(client, address)
-        rows, vip_exists = table.lookup(vip, port, client=client)
+        vip, visible_address = vip_and_destination(client, address)  # maps loopback to the client's own virtual IP
+        listeners, is_in_use = table.lookup(vip, port, client=client)
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
-            rows = table.sandboxes.visible(client, caller.container, rows, visible_address)
-        destination = self.lookup(caller, address, port, TCP, list(filter(is_live, rows)), known=vip_exists)
-        if destination.target is not None:  # a sandbox's address: use that sandbox's listeners
-            rows = table.lookup(destination.target.vip, port, client=client)[0]
-            destination = destination._replace(
-                rows=[row for row in filter(is_live, rows) if table.sandboxes.owns(destination.target, row)]
-            )
-        decision = self.decide(caller, destination, access)
+            listeners = table.sandboxes.visible(client, caller.container, listeners, visible_address)
+        destination = self.lookup(caller, address, port, TCP, list(filter(is_live, listeners)), known=is_in_use)
         if destination.is_vip:
-            return decision, Dependencies((vip,))
-        addresses = [vip]
+            return self.decide(caller, destination, access), Dependencies((vip,))
+
+        depends_on = [vip]
         if caller.container is not None:
-            addresses.append(client.vip)  # a change of the caller's sandbox is recorded under its virtual IP
-        if destination.target is not None:
-            addresses.append(destination.target.vip)
-        dependencies = Dependencies(None if caller.egress == "gateway" else addresses, destination.virtual)
-        if (
-            destination.target is None
-            and cluster_ip.applies_to(destination.caller_sandbox)
-            and (service := table.cluster_ips.get(address, port))
-        ):
-            return Translate(service, decision), dependencies  # a Kubernetes ClusterIP: the caller picks an endpoint
+            depends_on.append(client.vip)  # a change of the caller's sandbox is recorded under its virtual IP
+        if (sandbox := destination.target) is not None:
+            depends_on.append(sandbox.vip)
+            listeners, _ = table.lookup(sandbox.vip, port, client=client)
+            listeners = [listener for listener in filter(is_live, listeners) if table.sandboxes.owns(sandbox, listener)]
+            destination = destination._replace(rows=listeners)
+        decision = self.decide(caller, destination, access)
+        # Changes of gateways are not recorded under any address.
+        dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual)
+        may_be_cluster_ip = sandbox is None and cluster_ip.applies_to(destination.caller_sandbox)
+        if may_be_cluster_ip and (service := table.cluster_ips.get(address, port)):
+            return Translate(service, decision), dependencies
         return decision, dependencies
 
     def lookup(
         self, caller: Caller, address: bytes, port: int, protocol: int, rows: Sequence[Service] = (), *, known: bool
     ) -> Lookup:
-        """Classify a destination. `rows` and `known` (whether it is a virtual IP in use) come from `Table.lookup`.
+        """Describe a destination. `known` says that it is a virtual IP in use, and `rows` are then its listeners.
 
-        If the result has a `target`, the sandbox with that address, the caller must fill in that sandbox's `rows`.
+        If it is a sandbox's address, that sandbox is the result's `target`, and the caller must add its listeners.
         """
-        if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:
+        if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:  # or the caller itself
             return Lookup(address, port, protocol, rows, is_vip=True)
-        caller_sandbox = self._table.sandboxes.of(caller.container)
-        target = self._table.sandboxes.at(address, caller_sandbox)
+        own = self._table.sandboxes.of(caller.container)
+        target = self._table.sandboxes.at(address, own)
         gateways = self._gateways() if caller.egress == "gateway" else ()
-        return Lookup(address, port, protocol, (), False, caller_sandbox, target, address in self.virtual, gateways)
+        is_virtual = address in self.virtual
+        return Lookup(address, port, protocol, caller_sandbox=own, target=target, virtual=is_virtual, gateways=gateways)
 
-    def decide(self, caller: Caller, to: Lookup, access: Access | None = None) -> Decision:
-        return route(caller, to, access or self._table.policy.access())
+    def decide(self, caller: Caller, destination: Lookup, access: Access | None = None) -> Decision:
+        return route(caller, destination, access or self._table.policy.access())

@@ -6,7 +6,6 @@ Each is a replicated record (`records.py`), and is indexed here by address, virt
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping
-from itertools import takewhile
 from typing import Any
 
 from appswitch.model import address as addresses
@@ -15,33 +14,25 @@ from appswitch.model.containers.container import Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity
 from appswitch.model.service import Service, program_of
-from appswitch.table.codec import host_id, open_new_database, pack, unpack
-from appswitch.table.generations import Generations
+from appswitch.table.codec import host_id, pack, unpack
 from appswitch.table.records import Records
-from appswitch.table.writing import TableWriter
+from appswitch.table.storage import TableStorage, with_prefix
 
 #: The kind of the records. Their key is the sandbox's ID.
 KIND = "sandbox"
+#: The first byte of a key in the index, which says what follows it.
 _ADDRESS, _VIP, _ALIAS = b"a", b"v", b"n"
 _MAX_ALIAS = 200
 
 
 class SandboxTable:
-    """The sandbox index in the LMDB environment of a `Table`. `program` returns the record of a local program."""
+    """The sandbox index. `program` returns a local program's record. A `box` is a sandbox, and a `row` a listener."""
 
     def __init__(
-        self,
-        env: Any,
-        writer: TableWriter,
-        generations: Generations,
-        records: Records,
-        program: Callable[[int], Mapping[str, Any] | None],
-        *,
-        create: bool,
+        self, storage: TableStorage, records: Records, program: Callable[[int], Mapping[str, Any] | None]
     ) -> None:
-        self._env, self._writer, self._generations = env, writer, generations
-        self._records, self._program = records, program
-        self.database = open_new_database(env, b"sandboxes", create=create)
+        self._storage, self._records, self._program = storage, records, program
+        self.database = storage.open_optional(b"sandboxes")
         records.on_change[KIND] = self._on_record_changed
 
     def put(self, id_: int, box: Sandbox | None) -> None:
@@ -62,8 +53,7 @@ class SandboxTable:
         return sandbox.sandbox_at(self._with_prefix(_ADDRESS + address), address, viewer)
 
     def addresses(self, txn: Any) -> set[bytes]:
-        keys = txn.cursor(self.database).iternext(values=False)
-        return {key[1:17] for key in takewhile(lambda key: key.startswith(_ADDRESS), keys)}
+        return {key[1:17] for key, _ in with_prefix(txn, self.database, _ADDRESS)}
 
     def under(self, vip: bytes) -> list[Sandbox]:
         """Return the sandboxes with this virtual IP."""
@@ -85,9 +75,9 @@ class SandboxTable:
         self, client: Identity, container: Container | None, rows: Iterable[Service], destination: bytes
     ) -> list[Service]:
         """Filter the rows at the client's own virtual IP to those that it reaches at `destination`, e.g. loopback."""
-        client_box = self.of(container) if container is not None and container.private else None
         by_vip = not addresses.is_loopback(destination) and destination != addresses.OWN_LINK
         if container is not None and container.private:
+            client_box = self.of(container)
             sees_other_boxes = by_vip and not container.exclusive
             return [
                 row
@@ -101,33 +91,27 @@ class SandboxTable:
     def reindex(self) -> None:
         """Index the records that a released version has stored without knowing their kind."""
         records = self._records.of_kind(KIND)
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             for host, key, value in records:
                 if self._records.has(KIND, key, host, txn):
-                    self._on_record_changed(host, key, None, value, txn, replace=False)
+                    self._on_record_changed(host, key, None, value, txn, overwrite=False)
 
     def _with_prefix(self, prefix: bytes) -> list[Sandbox]:
         if self.database is None:
             return []
-        boxes = []
-        with self._env.begin() as txn:
-            cursor = txn.cursor(self.database)
-            if cursor.set_range(prefix):
-                for key, value in cursor:
-                    if not key.startswith(prefix):
-                        break
-                    boxes.append(Sandbox.from_record(*unpack(value)))
+        with self._storage.begin() as txn:
+            boxes = [Sandbox.from_record(*unpack(value)) for _, value in with_prefix(txn, self.database, prefix)]
         return [box for box in boxes if box is not None]
 
     def _on_record_changed(
-        self, host: str, key: str, before: object, after: object, txn: Any, *, replace: bool = True
+        self, host: str, key: str, before: object, after: object, txn: Any, *, overwrite: bool = True
     ) -> None:
         old, new = Sandbox.from_record(host, before), Sandbox.from_record(host, after)
         suffix = host_id(host) + key.encode()
         for box in filter(None, (old, new)):
             packed_addresses = [addresses.pack(attachment.address) for attachment in box.attachments]
             for address in (box.vip, *packed_addresses):
-                self._generations.changed(address, txn)
+                self._storage.generations.changed(address, txn)
             prefixes = [
                 _VIP + box.vip,
                 *(_ADDRESS + address for address in packed_addresses),
@@ -135,11 +119,11 @@ class SandboxTable:
             ]
             for prefix in prefixes:
                 if box is new:
-                    txn.put(prefix + suffix, pack([host, after]), db=self.database, overwrite=replace)
+                    txn.put(prefix + suffix, pack([host, after]), db=self.database, overwrite=overwrite)
                 else:
                     txn.delete(prefix + suffix, db=self.database)
         if not host and old and new and old.attachments != new.attachments:
-            self._generations.all_changed(txn)  # invalidates the decisions for its programs as clients
+            self._storage.generations.all_changed(txn)  # invalidates the decisions for its programs as clients
 
 
 def _alias_key(alias: str) -> bytes:

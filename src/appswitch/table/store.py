@@ -3,6 +3,7 @@
 A *row* is one listener, and a *claim* ties a name and a user to a virtual IP. Workers write their programs' rows, the
 supervisor writes programs and claims, and the router writes what other hosts send. Each host is the only author of its
 rows. Readers take no lock. Nothing is synced to disk, because neither the run directory nor programs survive a reboot.
+A host's *relay* is its process that carries UDP. A *generation* is the ID of the last write that affected an address.
 """
 
 from __future__ import annotations
@@ -22,6 +23,7 @@ from appswitch.linux.storage import reserve
 from appswitch.model import event
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import TCP, PeerEndpoint, Service
+from appswitch.model.states import DRAIN, HOST
 from appswitch.table import changes as watchers
 from appswitch.table import events, gateways
 from appswitch.table.claims import Claims, one_of_each_host, visible_rows
@@ -40,14 +42,13 @@ from appswitch.table.codec import (
     vip_of_key,
 )
 from appswitch.table.denials import Denials
-from appswitch.table.generations import Generations
 from appswitch.table.instance_states import Marks
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
-from appswitch.table.records import Records
+from appswitch.table.records import DRAINED, Records
 from appswitch.table.sandboxes import SandboxTable
+from appswitch.table.storage import TableStorage, put_or_delete, translate_error, with_prefix
 from appswitch.table.trust import RECORD_KINDS, TrustTable
-from appswitch.table.writing import TableWriter, translate_error
 
 MAP_SIZE = 1 << 30  # address space, not memory: LMDB touches only what is used
 #: Rows per transaction in a large write. Other writers wait meanwhile, for about a millisecond.
@@ -101,41 +102,30 @@ class Table:
             mode=0o600,
         )
         self._env.reader_check()  # frees the slots of readers that were killed
-        create = not readonly
         # The table is full at half of its pages, because LMDB writes changed pages before it frees the old ones.
         self._max_pages = self._env.info()["map_size"] // self._env.stat()["psize"] // 2
-        self._services = self._env.open_db(b"services", create=create)
+        storage = self._storage = TableStorage(self._env, path, self._wake_watchers, readonly=readonly)
+        self._generations = storage.generations
+        self._services = storage.open(b"services")
         #: An index of this host's services, which are few among many. A key is the program's number plus the row's key.
-        self._own = self._env.open_db(b"own", create=create)
-        self._programs = self._env.open_db(b"programs", create=create)
-        self._generations = Generations(self._env, create=create)
-        self._writer = TableWriter(self._env, path, self._wake_watchers, readonly=readonly)
-        self._claims = Claims(self._env, self._writer, self._generations, create=create)
-        denials = Denials(self._env, self._writer, create=create)
+        self._own = storage.open(b"own")
+        self._programs = storage.open(b"programs")
+        self._members = storage.open(b"members")
+        self._relays = storage.open(b"relays")
+        self._meta = storage.open(b"meta")
+        self._claims = Claims(storage)
+        denials = Denials(storage)
         self._denials, self.add_denial, self.denials = denials.database, denials.add, denials.all
-        self._members = self._env.open_db(b"members", create=create)
-        self._relays = self._env.open_db(b"relays", create=create)
-        self._notify_router = RouterNotifier(os.path.join(os.path.dirname(os.path.abspath(path)), SOCKET_NAME))
-        self.marks = Marks(
-            self._env,
-            self._services,
-            self._writer,
-            self._generations,
-            self._own_keys,
-            self._notify_router,
-            create=create,
-        )
-        self.records = Records(self._env, path, self._writer, partial(self._notify_router, [RECORDS]), create=create)
-        self.policy = PolicyTable(self._env, self._writer, self._generations, self.records, self._claims, create=create)
-        self.sandboxes = SandboxTable(
-            self._env, self._writer, self._generations, self.records, self.program, create=create
-        )
-        self.cluster_ips = ClusterIps(self._env, self._writer, self._generations, create=create)
-        self.trust = TrustTable(self._env, self._writer, self._generations, create=create)
+        self._notify_router = RouterNotifier(os.path.join(os.path.dirname(self.directory), SOCKET_NAME))
+        self.marks = Marks(storage, self._services, self._own_keys, self._notify_router)
+        self.records = Records(storage, partial(self._notify_router, [RECORDS]))
+        self.policy = PolicyTable(storage, self.records, self._claims)
+        self.sandboxes = SandboxTable(storage, self.records, self.program)
+        self.cluster_ips = ClusterIps(storage)
+        self.trust = TrustTable(storage)
 
     def close(self) -> None:
-        self._env.close()
-        self._writer.close()
+        self._storage.close()
         self._notify_router.close()
 
     def _wake_watchers(self) -> None:
@@ -174,13 +164,13 @@ class Table:
     ) -> tuple[list[Service], bool]:
         """Return the instances at a virtual IP and port, this host's first, and whether any program has that IP.
 
-        Instances whose claim to the IP is barred (`claims.py`) are visible only to clients with the same claim. `more`
-        has local instances that are not in the table but must be treated as if they were.
+        Instances whose claim to the IP has lost a conflict are visible only to clients with the same claim. `more` has
+        local instances that are not in the table but must be treated as if they were.
         """
         prefix = service_prefix(vip, port, proto)
         with self._env.begin() as txn:
             rows = [self.marks.applied(row, txn) for row in more] if more else []
-            cursor = txn.cursor(self._services)
+            cursor = txn.cursor(self._services)  # `with_prefix` is inlined, because every connect comes here
             if cursor.set_range(prefix):
                 for key, value in cursor:
                     if not key.startswith(prefix):
@@ -188,32 +178,25 @@ class Table:
                     rows.append(decode_service(value))
             barred = self._claims.barred(vip, txn)
         if barred:
-            rows = visible_rows(rows, barred, None if client is None else (client.vip, client.name, client.uid))
+            rows = visible_rows(rows, barred, client)
         return rows, bool(rows) or barred is not None
 
     def _check_capacity(self) -> None:
         """Raise OSError if the remaining space is needed for deletions."""
-        max_pages = self._max_pages
-        if self._env.info()["last_pgno"] < max_pages:
+        if self._env.info()["last_pgno"] < self._max_pages:
             return
         with self._env.begin() as txn:
-            direct = (self._services, self._own, self._programs, self._denials, self._members, self._relays)
-            parts = (
-                *self._claims.databases,
-                self._generations.database,
-                self.records.database,
-                self.sandboxes.database,
-                self.cluster_ips.database,
-            )
-            stats = [txn.stat(database) for database in (*direct, *parts)]
-        if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= max_pages:
+            databases = [self._services, self._own, self._programs, self._denials, self._members, self._relays]
+            databases += [part.database for part in (self._generations, self.records, self.sandboxes, self.cluster_ips)]
+            stats = [txn.stat(database) for database in (*databases, *self._claims.databases)]
+        if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= self._max_pages:
             raise OSError(errno.ENOSPC, "it is full")
 
     def put_service(self, row: Service) -> None:
         """Write a local row, with its current health or drain state. Raises OSError if the table is full."""
         self._check_capacity()
         key = service_key(row)
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             row = self.marks.applied(row, txn)
             before = txn.replace(key, encode_service(row), db=self._services)
             txn.put(_ID.pack(row.program) + key, b"", db=self._own)
@@ -228,7 +211,7 @@ class Table:
             return 0
         deletions: list[event.Event] = []
         for start in range(0, len(keys), BATCH_SIZE):
-            with self._writer.transaction() as txn:
+            with self._storage.transaction() as txn:
                 for key in keys[start : start + BATCH_SIZE]:
                     deletions += self._delete(key, txn)
         self._notify_router(keys)
@@ -254,14 +237,7 @@ class Table:
 
     def _own_keys(self, program: int | None, txn: Any) -> list[bytes]:
         prefix = b"" if program is None else _ID.pack(program)
-        cursor = txn.cursor(self._own)
-        keys = []
-        if cursor.set_range(prefix):
-            for key in cursor.iternext(keys=True, values=False):
-                if not key.startswith(prefix):
-                    break
-                keys.append(bytes(key[_ID.size :]))
-        return keys
+        return [key[_ID.size :] for key, _ in with_prefix(txn, self._own, prefix)]
 
     def service(self, key: bytes) -> Service | None:
         with self._env.begin() as txn:
@@ -276,14 +252,7 @@ class Table:
     def under(self, vip: bytes) -> list[Service]:
         """Return the rows at a virtual IP, for all ports and hosts."""
         with self._env.begin() as txn:
-            cursor = txn.cursor(self._services)
-            rows = []
-            if cursor.set_range(vip):
-                for key, value in cursor:
-                    if vip_of_key(key) != vip:
-                        break
-                    rows.append(decode_service(value))
-        return rows
+            return [decode_service(value) for _, value in with_prefix(txn, self._services, vip)]
 
     # rows of other hosts, for the router ------------------------------------------------------------
 
@@ -307,9 +276,9 @@ class Table:
             for key, row in items
         ):
             raise ValueError(f"rows that are not of host {host!r}")
-        for batch in self._writer.batches(items, BATCH_SIZE):
+        for batch in self._storage.batches(items, BATCH_SIZE):
             values = [None if row is None else encode_service(row) for _, row in batch]
-            with self._writer.transaction() as txn:
+            with self._storage.transaction() as txn:
                 for (key, _), value in zip(batch, values, strict=True):
                     if value is None:
                         self._delete(key, txn)
@@ -328,13 +297,11 @@ class Table:
 
     def set_relay(self, host: str, endpoint: PeerEndpoint | None) -> None:
         """Write a host's relay endpoint; None deletes it. Raises OSError if the disk is full."""
-        with self._writer.transaction() as txn:
-            if endpoint is None:
-                txn.delete(host_id(host), db=self._relays)
-            else:
-                txn.put(host_id(host), pack([host, *endpoint.address, endpoint.life]), db=self._relays)
+        value = None if endpoint is None else pack([host, *endpoint.address, endpoint.life])
+        with self._storage.transaction() as txn:
+            put_or_delete(txn, self._relays, host_id(host), value)
         if not host:
-            self._notify_router([])
+            self._notify_router([])  # without keys, it compares everything
 
     def hosts(self) -> set[str]:
         """Return the other hosts that have anything in the table."""
@@ -359,13 +326,17 @@ class Table:
 
     def set_members(self, changes: Mapping[str, dict[str, Any] | None]) -> None:
         """Write members' records; None deletes one."""
-        for batch in self._writer.batches(list(changes.items()), BATCH_SIZE):
-            with self._writer.transaction() as txn:
+        for batch in self._storage.batches(list(changes.items()), BATCH_SIZE):
+            with self._storage.transaction() as txn:
                 for name, record in batch:
-                    if record is None:
-                        txn.delete(name.encode(), db=self._members)
-                    else:
-                        txn.put(name.encode(), pack(record), db=self._members)
+                    put_or_delete(txn, self._members, name.encode(), None if record is None else pack(record))
+
+    def announce_drain(self) -> None:
+        """Tell other hosts whether this one is drained. Raises OSError if the disk is full."""
+        self.records.put(DRAINED, "", True if DRAIN in self.marks.of(HOST) else None)
+
+    def drained_hosts(self) -> set[str]:
+        return {record.host for record in self.records.of_kind(DRAINED) if record.value is True}
 
     def forget_cluster(self) -> None:
         """Delete everything about other hosts, after this host has left its cluster."""
@@ -384,7 +355,7 @@ class Table:
     # programs and names ---------------------------------------------------------------------------
 
     def put_program(self, number: int, record: dict[str, Any]) -> None:
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             before = txn.replace(_ID.pack(number), pack(record), db=self._programs)
         events.add(self.directory, event.of_program(number, before and unpack(before), record))
         gateways.put_publications(self.records, number, record)
@@ -395,11 +366,11 @@ class Table:
         with self._env.begin() as txn:
             excess_keys = self._own_keys(number, txn)[BATCH_SIZE:]
         deletions: list[event.Event] = []
-        for batch in self._writer.batches(excess_keys, BATCH_SIZE):
-            with self._writer.transaction() as txn:
+        for batch in self._storage.batches(excess_keys, BATCH_SIZE):
+            with self._storage.transaction() as txn:
                 for key in batch:
                     deletions += self._delete(key, txn)
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             before = txn.pop(_ID.pack(number), db=self._programs)
             self.marks.forget(number, txn)
             remaining_keys = self._own_keys(number, txn)
@@ -424,7 +395,7 @@ class Table:
 
     def set_claims(self, vip: bytes, claims: list[Claim]) -> None:
         """Replace this host's claims to a virtual IP. An empty list releases it."""
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             self._claims.set_own(vip, claims, txn)
         self._notify_router([vip])
 
@@ -445,7 +416,7 @@ class Table:
             return self._claims.own(vip, txn)
 
     def claims(self, vip: bytes) -> list[Claim]:
-        """Return the claims of all hosts to a virtual IP, except barred ones."""
+        """Return the claims of all hosts to a virtual IP, except those that have lost a conflict."""
         with self._env.begin() as txn:
             return self._claims.admitted(vip, txn)
 
@@ -460,11 +431,12 @@ class Table:
     def epoch(self) -> int:
         """Return the number that grows with each start of the router (cluster.replica), or 0 if there is none."""
         with self._env.begin() as txn:
-            return self._claims.epoch(txn)
+            value = txn.get(b"epoch", db=self._meta)
+        return 0 if value is None else int(unpack(value))
 
     def set_epoch(self, epoch: int) -> None:
-        with self._writer.transaction() as txn:
-            self._claims.set_epoch(epoch, txn)
+        with self._storage.transaction() as txn:
+            txn.put(b"epoch", pack(epoch), db=self._meta)
 
     def vip_of(self, name: str) -> bytes | None:
         with self._env.begin() as txn:

@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 from appswitch.model import tunnel
-from appswitch.table.codec import open_new_database
-from appswitch.table.generations import Generations
-from appswitch.table.writing import TableWriter
+from appswitch.table.storage import TableStorage
 
 #: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, and which hosts it
 #: cannot reach through the tunnel.
@@ -19,9 +16,9 @@ _AUTHORITY = b"authority"
 class TrustTable:
     """Only the router (the process that talks to other hosts) writes this, and only if trust is enforced."""
 
-    def __init__(self, env: Any, writer: TableWriter, generations: Generations, *, create: bool) -> None:
-        self._env, self._writer, self._generations = env, writer, generations
-        self._database = open_new_database(env, b"trust", create=create)
+    def __init__(self, storage: TableStorage) -> None:
+        self._storage = storage
+        self._database = storage.open_optional(b"trust")
 
     def authority(self) -> bytes | None:
         """Return the certificate authority's public key, or None unless trust is enforced."""
@@ -29,25 +26,25 @@ class TrustTable:
 
     def host_at(self, address: str) -> str | None:
         """Return the name of the member that has this tunnel address, or None."""
-        name = self._get(tunnel.unmapped(address).encode() or b"-")
+        name = self._get(tunnel.unmapped(address).encode() or b"-")  # LMDB rejects an empty key
         return None if name is None else name.decode()
 
     def put(self, authority: bytes | None, hosts: Mapping[str, str]) -> None:
         """Replace all contents. `hosts` maps tunnel addresses to names. Raises OSError if the disk is full."""
         wanted = {address.encode(): name.encode() for address, name in hosts.items()}
         wanted |= {_AUTHORITY: authority} if authority else {}
-        with self._writer.transaction() as txn:
+        with self._storage.transaction() as txn:
             current = dict(txn.cursor(self._database))
             for key in current.keys() - wanted.keys():
                 txn.delete(key, db=self._database)
             for key, value in wanted.items() - current.items():
                 txn.put(key, value, db=self._database)
             if current.items() - wanted.items() or current.get(_AUTHORITY) != authority:
-                self._generations.all_changed(txn)
+                self._storage.generations.all_changed(txn)
 
     def _get(self, key: bytes) -> bytes | None:
         if self._database is None:
             return None
-        with self._env.begin() as txn:
+        with self._storage.begin() as txn:
             value: bytes | None = txn.get(key, db=self._database)
             return value

@@ -21,7 +21,7 @@ from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.ends import UNIX
 from appswitch.trap.calls import accept
 from appswitch.trap.inbound.arrivals import Arrivals
-from appswitch.trap.inbound.opened_ports import OpenedPorts
+from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -43,7 +43,7 @@ def save(
     for listener, fd, details in _undelivered(worker, arrivals, published):
         if listener is not None:
             by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
-    for host_port, fd in opened.arrivals.undelivered():
+    for host_port, fd in opened.undelivered():
         if (program := opened.program_at(host_port)) is not None:
             by_program[program].append((fd, json.dumps([0, _ROUTE]).encode()))
     for number, items in by_program.items():
@@ -89,7 +89,7 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
     cookie, *details = json.loads(data)
     listener = worker.listeners.get(cookie)
     if details[0] == _ROUTE:
-        opened.arrivals.admit(fd)
+        opened.admit(fd)
     elif listener is None:
         reset(socket_of(fd))
     elif details[0] == _NOTE:

@@ -39,7 +39,7 @@ from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
-from appswitch.trap.inbound.opened_ports import OpenedPorts
+from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
@@ -264,7 +264,7 @@ class WorkerLoop:
                     worker.accepted.untracked.add(end.cookie)
                 if worker.ends.get(end.cookie) is None:
                     worker.ends.add(end)
-                    worker.ends.note_closed(end.cookie, end.closed)
+                    worker.ends.persist_closed(end.cookie, end.closed)
             self._restart_calls(threads)
             self._supervisor.forget(inheritance.key_of(program.number))
 

@@ -10,9 +10,8 @@ from appswitch.model.health import COMMAND
 from appswitch.model.routing import balance
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
-from appswitch.peer.balancer import Balancer
+from appswitch.peer.balancer import Balancer, OpenConnections
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.open_connections import OpenConnections
 from appswitch.trap.program import TrappedProgram
 
 #: The maximum number of cached rotations, and of rows in all orders of one rotation.

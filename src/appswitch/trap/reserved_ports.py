@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 
 from appswitch.linux.seccomp import Call
-from appswitch.peer.replay_windows import PersistentWindows
+from appswitch.peer.listening import PersistentWindows
 from appswitch.trap.events import Events
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener

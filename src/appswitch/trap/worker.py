@@ -24,10 +24,10 @@ from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.seccomp import Call
 from appswitch.model.service import Service
 from appswitch.peer import handoff
+from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.open_connections import OpenConnections
 from appswitch.table.counters import Counters
 from appswitch.table.ends import End, Ends
 from appswitch.table.outcomes import Outcomes

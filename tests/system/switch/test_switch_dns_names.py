@@ -9,7 +9,7 @@ from appswitch.model.address import ANY, LOOPBACK4, pack
 from appswitch.model.identity import Claim
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import DRAIN, DRAINING, Mark
-from appswitch.switch.dns_names import TableDirectory
+from appswitch.table.names import TableDirectory
 from appswitch.table.store import Table
 
 VIP = pack("100.64.3.3")

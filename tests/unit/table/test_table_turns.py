@@ -10,7 +10,7 @@ import pytest
 
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
-from appswitch.table import turns
+from appswitch.table import storage
 from appswitch.table.claims import BATCH_SIZE as CLAIMS_BATCH_SIZE
 from appswitch.table.store import BATCH_SIZE, Table
 
@@ -21,26 +21,25 @@ SLOW = """
 import sys
 from appswitch.table.store import Table
 table = Table(sys.argv[1])
-turns = table._writer._turns
-turns.announce()
+table._storage._set_waiting(True)
 print("waits", flush=True)
 sys.stdin.readline()
 with table._env.begin(write=True) as txn:
-    turns.withdraw()
+    table._storage._set_waiting(False)
     txn.put(b"12345678", b"", db=table._programs)
     print(txn.id(), flush=True)
 """
 #: Writes N times; prints by how many transactions of others it was overtaken most, since it said that it waits.
 OFTEN = """
 import sys
-from appswitch.table import turns
+from appswitch.table import storage
 from appswitch.table.store import Table
 table = Table(sys.argv[1])
-announce, seen = turns.Turns.announce, []
-turns.Turns.announce = lambda self: (announce(self), seen.append(table.version()))
+set_waiting, seen = storage.TableStorage._set_waiting, []
+storage.TableStorage._set_waiting = lambda self, on: (set_waiting(self, on), on and seen.append(table.version()))
 most = 0
 for number in range(int(sys.argv[2])):
-    with table._writer.transaction() as txn:
+    with table._storage.transaction() as txn:
         txn.put(b"\\0" * 7 + b"\\1", b"", db=table._programs)
         most = max(most, txn.id() - seen[-1] - 1)
     if not number:
@@ -52,7 +51,7 @@ DIES = """
 import os, signal, sys
 from appswitch.table.store import Table
 table = Table(sys.argv[1])
-with table._writer.transaction() as txn:
+with table._storage.transaction() as txn:
     txn.put(b"12345678", b"", db=table._programs)
     os.kill(os.getpid(), signal.SIGKILL)
 """
@@ -91,7 +90,7 @@ def change(table, transactions=LARGE):
 def patient(monkeypatch, meanwhile):
     """A large change waits as long as it takes, and this happens when it does so for the first time."""
     waited = []
-    sleep = turns.time.sleep
+    sleep = storage.time.sleep
 
     def once(seconds):
         if not waited:
@@ -99,8 +98,8 @@ def patient(monkeypatch, meanwhile):
         waited.append(seconds)
         sleep(seconds)
 
-    monkeypatch.setattr(turns, "MAX_WAIT", 60.0)
-    monkeypatch.setattr(turns.time, "sleep", once)
+    monkeypatch.setattr(storage, "MAX_WAIT", 60.0)
+    monkeypatch.setattr(storage.time, "sleep", once)
     return waited
 
 
@@ -142,7 +141,7 @@ def claimed(host, count):
 
 
 def test_an_unannounced_waiter_is_overtaken_by_the_whole_change(table, tmp_path, monkeypatch):
-    monkeypatch.setattr(turns.Turns, "others_wait", lambda self: False)
+    monkeypatch.setattr(storage.TableStorage, "_others_wait", lambda self: False)
     with another(SLOW, tmp_path) as process:
         assert process.stdout.readline() == "waits\n"
         before = table.version()
@@ -152,7 +151,7 @@ def test_an_unannounced_waiter_is_overtaken_by_the_whole_change(table, tmp_path,
 
 def test_a_writer_is_overtaken_once_at_most(table, tmp_path, monkeypatch):
     """By the transaction that began before it said that it waits, and the one whose author had looked just before."""
-    monkeypatch.setattr(turns, "MAX_WAIT", 60.0)
+    monkeypatch.setattr(storage, "MAX_WAIT", 60.0)
     with another(OFTEN, tmp_path, 300) as process:
         assert process.stdout.readline() == "writes\n"
         while process.poll() is None:
@@ -191,12 +190,12 @@ def test_a_stalled_waiter_delays_others_only_briefly(table, tmp_path, monkeypatc
         now[0] += seconds
         waited.append(seconds)
 
-    monkeypatch.setattr(turns.time, "monotonic", lambda: now[0])
-    monkeypatch.setattr(turns.time, "sleep", sleep)
+    monkeypatch.setattr(storage.time, "monotonic", lambda: now[0])
+    monkeypatch.setattr(storage.time, "sleep", sleep)
     with another(SLOW, tmp_path) as process:
         assert process.stdout.readline() == "waits\n"
         table.put_program(1, {})
         assert waited == []
         change(table, 3)
-        assert 3 * turns.MAX_WAIT <= sum(waited) < 3 * (turns.MAX_WAIT + 2 * turns.PAUSE)
+        assert 3 * storage.MAX_WAIT <= sum(waited) < 3 * (storage.MAX_WAIT + 2 * storage.PAUSE)
     assert len(table.host_keys("b")) == 3 * BATCH_SIZE

@@ -71,6 +71,6 @@ def _program_row(table: Table, entry: ProgramEntry) -> Row:
         "file": tags.get(app_tags.FILE),
         "managed": app_tags.MANAGED in tags,
         "health": health and health.state,
-        "health_reason": health and health.reason,
+        "health_reason": health and health.detail,
         "denial": denial and denial.rule,
     }

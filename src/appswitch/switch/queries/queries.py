@@ -32,7 +32,7 @@ from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.problems import problems
 from appswitch.switch.queries.view import Row, View, iso
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table import counters, drained_hosts, gateway_gauges
+from appswitch.table import counters, gateway_gauges
 from appswitch.table.store import Table
 from appswitch.table.trust import PROBLEMS as TRUST_PROBLEMS
 from appswitch.trap import core, sigpipe
@@ -174,7 +174,7 @@ def members(view: View, table: Table) -> list[Row]:
         return []
     service_counts = table.counts()
     gateways = GatewayListing(table, view.host)
-    own_count, drained = len(live_services(table)), drained_hosts.read(table.records)
+    own_count, drained = len(live_services(table)), table.drained_hosts()
     return [
         {
             "name": name,

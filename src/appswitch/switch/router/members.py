@@ -37,7 +37,7 @@ class Members:
         save: Callable[[messages.MembersChanged], None],
     ) -> None:
         self._own_name, self._mirror, self._trust, self._save = settings.name, mirror, trust, save
-        self.listing = MemberList(table, settings.name, table.directory)
+        self.listing = MemberList(table, settings.name)
         self.listing.tunnel_of = lambda name: trust.member.describe(name) if trust.member else None
         self._saved_addresses: list[Address] = []
         self._saved_peers = list(settings.peers)

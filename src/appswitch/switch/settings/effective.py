@@ -1,4 +1,7 @@
-"""The settings that a switch runs with, and the form in which the keeper process stores them for later supervisors."""
+"""The settings that a switch runs with, and the form in which they are saved across restarts of its supervisor.
+
+The *keeper* is the process that holds this saved state, and starts each supervisor.
+"""
 
 from __future__ import annotations
 

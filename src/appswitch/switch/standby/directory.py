@@ -37,16 +37,12 @@ class StandbyDirectory:
         self._address = f"/proc/self/fd/{self.fd}/{_SOCKET}"  # the full path may be too long for a socket
 
     @classmethod
-    def of(cls, switch: RunDir) -> StandbyDirectory:
-        return cls(switch.standby)
-
-    @classmethod
     def create(cls, switch: RunDir | None) -> StandbyDirectory:
         """Create the standby directory of `switch`. For None, create a temporary one that no switch will adopt."""
         if switch is None:
             return cls(tempfile.mkdtemp(prefix="appswitch-standby-"))
         os.mkdir(switch.standby, 0o700)
-        return cls.of(switch)
+        return cls(switch.standby)
 
     def set_up(self) -> socket.socket:
         """Lock the directory against /tmp cleaners (tmpfiles.d(5)) and populate it. Return the adoption listener."""

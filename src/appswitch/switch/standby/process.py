@@ -1,7 +1,7 @@
 """The standby process, which answers the programs' trapped system calls while their switch is down.
 
-It is a trap worker that refuses new connections and acts as its own supervisor. All other calls work as usual, so
-servers wait in accept() or epoll_wait(), and open connections keep their addresses.
+It is a *worker*, a process that answers such calls, but it refuses new connections and has no supervisor. All other
+calls work as usual, so servers wait in accept() or epoll_wait(), and open connections keep their addresses.
 """
 
 from __future__ import annotations
@@ -29,9 +29,9 @@ from appswitch.model.routing.results import Refuse
 from appswitch.relay import packets
 from appswitch.switch import logfile
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
-from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.switch.standby.directory import StandbyDirectory
-from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of
+from appswitch.switch.standby.snapshot import Snapshot
 from appswitch.switch.supervisor import attach_messages
 from appswitch.trap.loop import WorkerLoop
 from appswitch.trap.options import WorkerSettings
@@ -90,7 +90,7 @@ class Standby(WorkerLoop):
 
     def _adopt_program(self, entry: ProgramEntry, stored: dict[str, list[int]]) -> None:
         """Attach one program, without `--wait-for` and health checks. `stored` has its last worker's descriptors."""
-        self._fd_store[f"program/{entry.number}"] = item_of(entry)
+        self._fd_store[f"program/{entry.number}"] = entry.stored_item()
         self._stored[entry.number] = stored
         for key, fds in stored.items():
             self._supervisor.store(key, entry.number, fds)
@@ -115,11 +115,9 @@ class Standby(WorkerLoop):
         except OSError:  # the program has removed its device
             self._events.unwatch(fd, watch)
             return
-        if (
-            packet
-            and not packets.is_multicast_or_broadcast(packet.destination)
-            and (refusal := packets.refusal(packet))
-        ):
+        if not packet or packets.is_multicast_or_broadcast(packet.destination):
+            return
+        if refusal := packets.refusal(packet):
             with suppress(OSError):
                 device.write_packet(fd, entry.device, refusal)
 

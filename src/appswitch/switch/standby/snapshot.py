@@ -21,11 +21,14 @@ from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, GATEWAY4, GATEWAY6, Mark
 from appswitch.switch import published_ports
 from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT, FdStore, StoredItem, descriptors, with_prefix
-from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.table.codec import encode_service, read_service
 from appswitch.table.ends import read_ends
 from appswitch.table.store import Table
 from appswitch.trap import inheritance, waiting_calls
+
+#: Of a program's marks in the service table, these are kept: its health, its drain state and its egress gateways.
+_KEPT_MARKS = CHECK, DRAIN, GATEWAY4, GATEWAY6
 
 
 @dataclass(slots=True)
@@ -58,19 +61,16 @@ class Snapshot:
         for entry in running(fd_store):
             number = entry.number
             entry.places, entry.fds["ports"] = [], []
-            items[f"program/{number}"] = item_of(entry)
+            items[f"program/{number}"] = entry.stored_item()
             rows = table.services(number, TCP) if table else []
             marks = table.marks.of(number) if table else {}
-            items[f"state/{number}"] = StoredItem(
-                {
-                    "rows": [encode_service(replace(row, real=("", 0), epoch=b"")).hex() for row in rows],
-                    "marks": {
-                        cause: mark for cause, mark in marks.items() if cause in (CHECK, DRAIN, GATEWAY4, GATEWAY6)
-                    },
-                    "ends": ends[number],
-                    "threads": threads[number],
-                }
-            )
+            state = {
+                "rows": [encode_service(replace(row, real=("", 0), epoch=b"")).hex() for row in rows],  # no host port
+                "marks": {cause: mark for cause, mark in marks.items() if cause in _KEPT_MARKS},
+                "ends": ends[number],
+                "threads": threads[number],
+            }
+            items[f"state/{number}"] = StoredItem(state)
         for key, item in with_prefix(fd_store, "worker/").items():
             if f"program/{(number := item.document['number'])}" in items:
                 # A listener's other descriptors belong to its TCP port for other hosts.
@@ -96,9 +96,8 @@ class Snapshot:
     def for_worker(self, number: int) -> dict[str, list[int]]:
         """Return the descriptors that the program's next worker needs, under the keys that workers use."""
         fds_by_key = {key: item.fds for key, item in with_prefix(self.items, f"socket/{number}/").items()}
-        if (
-            key := inheritance.key_of(number)
-        ) not in fds_by_key:  # it exists if the last worker exited before reading it
+        key = inheritance.key_of(number)
+        if key not in fds_by_key:  # it exists if the last worker exited before reading it
             state = self.items[f"state/{number}"].document
             fds_by_key[key] = [inheritance.write(state["ends"], state["threads"])]
         return fds_by_key
@@ -134,26 +133,11 @@ class Snapshot:
             for fd in fds:
                 os.close(fd)
             raise
-        remaining_fds = iter(fds)
-        return cls(
-            {
-                key: StoredItem(document, list(islice(remaining_fds, count)))
-                for key, (document, count) in documents.items()
-            }
-        )
-
-
-def entries_of(fd_store: FdStore) -> list[ProgramEntry]:
-    return [
-        ProgramEntry.of(int(number), item.document, item.fds)
-        for number, item in with_prefix(fd_store, "program/").items()
-    ]
+        unused_fds = iter(fds)
+        items = {key: StoredItem(doc, list(islice(unused_fds, count))) for key, (doc, count) in documents.items()}
+        return cls(items)
 
 
 def running(fd_store: FdStore) -> list[ProgramEntry]:
     """Return the programs in the store that still have a process."""
     return [entry for entry in entries_of(fd_store) if not published_ports.has_exited(entry)]
-
-
-def item_of(entry: ProgramEntry) -> StoredItem:
-    return StoredItem(entry.document(), [fd for fds in entry.fds.values() for fd in fds])

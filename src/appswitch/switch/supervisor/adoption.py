@@ -21,11 +21,11 @@ from appswitch.linux import namespace
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
 from appswitch.switch.fd_store import descriptors, with_prefix
-from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import StandbyDirectory
-from appswitch.switch.standby.snapshot import Snapshot, entries_of, item_of, running
+from appswitch.switch.standby.snapshot import Snapshot, running
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.descriptors import close_all
 from appswitch.switch.supervisor.programs import Programs
@@ -110,7 +110,7 @@ def adopt_programs(context: SupervisorContext, programs: Programs, settings: Set
 def _fetch(run_dir: RunDir) -> Snapshot | None:
     """Restore the listeners and stop the standby process, if there is one. After an error, it keeps running."""
     try:
-        directory = StandbyDirectory.of(run_dir)
+        directory = StandbyDirectory(run_dir.standby)
     except FileNotFoundError:
         return None
     with closing(directory), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as sock:
@@ -150,7 +150,7 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)
         _publish_again(entry, entries)
-        item = item_of(entry)
+        item = entry.stored_item()
         keeper.put(f"program/{entry.number}", item.document, item.fds)
         for key, fds in snapshot.for_worker(entry.number).items():
             keeper.put(f"worker/{entry.worker}/{key}", {"number": entry.number}, fds)

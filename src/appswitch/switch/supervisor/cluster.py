@@ -35,7 +35,6 @@ from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
-from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -96,7 +95,7 @@ class Cluster:
         if settings.drained:
             with closing(Table(self._run_dir.table)) as table:
                 table.marks.put([states.HOST], states.DRAIN, draining.DrainRequest(draining.DRAIN).mark(0))
-                drained_hosts.announce(table)
+                table.announce_drain()
         settings = self._with_host_state(settings)
         self._file.load()
         self._rejoining, self._must_save = rejoining, not self._file.restores(settings)
@@ -113,7 +112,7 @@ class Cluster:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self._node = LocalNode.from_document(item.document["node"])
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:
-                drained_hosts.announce(table)  # an earlier version may have drained this host
+                table.announce_drain()  # an earlier version may have drained this host
             self._join_seeds = list(self.membership.seeds)
             self._file.load()
             if not self._file.restores(self.membership):

@@ -28,7 +28,6 @@ from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import stopping
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
-from appswitch.table import drained_hosts
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.supervisor")
@@ -131,7 +130,7 @@ def _mark(table: Table, request: DrainRequest, entries: list[ProgramEntry]) -> N
     numbers = [states.HOST] if request.is_for_host else [entry.number for entry in entries]
     if numbers:
         table.marks.put(numbers, states.DRAIN, request.mark(time.monotonic()))
-        drained_hosts.announce(table)
+        table.announce_drain()
         log.info("%s: %s", request.action, "this host" if request.is_for_host else f"programs {numbers}")
 
 
@@ -143,6 +142,6 @@ def _row(table: Table, entry: ProgramEntry | None) -> wire.Message:
         "name": entry and entry.identity.name_or_address,
         "part": entry and entry.identity.part,
         "state": mark.state,
-        "reason": mark.reason or None,
+        "reason": mark.detail or None,
         "waiting": mark.until is not None,
     }

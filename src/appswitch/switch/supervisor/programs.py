@@ -24,7 +24,7 @@ from appswitch.model.identity import Refusal
 from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import program_of
 from appswitch.model.virtual_ip import resolver_address
-from appswitch.switch import published_ports, publishing, unit_filters
+from appswitch.switch import published_ports, unit_filters
 from appswitch.switch.policy import exchange, owners, users
 from appswitch.switch.program_request import ProgramRequest, check_request
 from appswitch.switch.registry import ProgramEntry
@@ -150,7 +150,7 @@ class Programs:
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.reset_timeout(client)
         warnings += group_typo_warnings(key for key, _ in entry.identity.tags)
-        warnings += publishing.warnings(entry.options.at, self._run_dir.table)
+        warnings += published_ports.gateway_warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         for warning in warnings if container and not container.is_exec else ():
             log.warning("%s: %s", entry.identity.label, warning)

@@ -14,11 +14,11 @@ from typing import NoReturn
 
 from appswitch.model.identity import DOMAIN
 from appswitch.relay import relay
-from appswitch.switch.dns_names import TableDirectory
 from appswitch.switch.registry import LISTENERS_PER_PROGRAM
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
 from appswitch.table.counters import Counters
+from appswitch.table.names import TableDirectory
 from appswitch.table.store import Table
 from appswitch.trap import loop as trap_loop
 from appswitch.trap.options import WorkerSettings

@@ -105,11 +105,11 @@ def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: 
     if (overdue_at := mark.overdue_at) is None:
         overdue_at = now + mark.grace
         reason = "none of its processes could be sent SIGTERM"
-        mark = mark._replace(reason=reason, until=None, overdue_at=overdue_at, original=sorted(alive))
+        mark = mark._replace(detail=reason, until=None, overdue_at=overdue_at, original=sorted(alive))
     targets = next_targets(tree, entry.pid, set(mark.original), set(mark.signalled), overdue=now >= overdue_at)
     if not targets:
         return mark
     pids = [process.pid for process in targets if program_processes.terminate(process, entry.identity.uid)]
     log.info("%s (program %d) is stopped: SIGTERM to %s", entry.identity.label, entry.number, pids or "no process")
     signalled = [*alive.intersection(mark.signalled), *(process.key for process in targets)]
-    return mark._replace(reason="it got SIGTERM" if pids else mark.reason, signalled=signalled)
+    return mark._replace(detail="it got SIGTERM" if pids else mark.detail, signalled=signalled)

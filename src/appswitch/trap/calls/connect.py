@@ -165,7 +165,7 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
         code = sock.getsockopt(SOL_SOCKET, SO_ERROR)
         if code:  # an unreported reset; TCP returns it here, and can then be connected again
             end.closed = True
-            worker.ends.note_closed(end.cookie)
+            worker.ends.persist_closed(end.cookie)
             raise Failure(code)
         end.in_progress = not program.reply(call)
         return True
@@ -220,7 +220,7 @@ def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
         except OSError:
             pass  # it was not connected
         end.closed = True
-        worker.ends.note_closed(end.cookie)
+        worker.ends.persist_closed(end.cookie)
     program.reply(call)
 
 

@@ -11,7 +11,7 @@ from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse, found_service
 from appswitch.trap.calls import unknown_port
 from appswitch.trap.transports.attempt import flow_of
-from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.transports.gateway import GatewayConnect
 
 

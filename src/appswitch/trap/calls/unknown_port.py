@@ -16,7 +16,7 @@ from appswitch.model.flow import Flow
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import found_service
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.worker import Worker
 
 #: Seconds to wait for the hosts' answers, or the row. It covers one lost update, which is requested again after 0.2 s.

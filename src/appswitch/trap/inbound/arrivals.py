@@ -32,7 +32,6 @@ from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
-from appswitch.trap.inbound import real_port
 from appswitch.trap.sockets import Admitted, Listener
 from appswitch.trap.worker import Worker
 
@@ -55,6 +54,7 @@ class Arrivals:
         self.headers = HeaderReader(
             min(MAX_WAITING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8), MAX_HEADERLESS
         )
+        #: The number of connections that wait for queue space, by their listener's cookie.
         self._queued: dict[int, int] = {}
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
@@ -78,7 +78,7 @@ class Arrivals:
     ) -> None:
         """Take ownership of a connection, and read its header. `received` is what a previous worker has read of it."""
         if worker.hosts.ring is None:
-            real_port.reject_unidentified(worker.counters, listener, sock, address)
+            _reject_unidentified(worker, listener, sock, address)
             return
         if memory.monitor.is_low():
             reset(sock)
@@ -93,7 +93,7 @@ class Arrivals:
         """Apply policy to a verified header, and deliver the connection if it is allowed."""
         ring = worker.hosts.ring
         if header is None or ring is None:
-            real_port.reject_unidentified(worker.counters, listener, sock, address)
+            _reject_unidentified(worker, listener, sock, address)
             return
         if listener.windows.full:
             worker.listeners.real_ports.renew_epoch(listener)
@@ -109,9 +109,8 @@ class Arrivals:
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for firewall rules that match a socket's owner
-        note = Note(
-            INGRESS if client.outside else REMOTE, header.client, header.client_port, header.server, header.server_port
-        )
+        kind = INGRESS if client.outside else REMOTE
+        note = Note(kind, header.client, header.client_port, header.server, header.server_port)
         self.deliver(worker, listener, sock, note)
 
     def deliver(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
@@ -149,19 +148,30 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
     if ring is None or listener.row.state != "up":
         return size, None
     program = worker.programs.get(listener.row.program)
-    netns = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
-    header = verify(data[:size], ring, listener.row, listener.windows, netns)
+    sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
+    header = verify(data[:size], ring, listener.row, listener.windows, sandbox)
     check_source(worker.table, source, header.party)
     return size, header
 
 
-def _log_rejection(listener: Listener, address: tuple[str, int], refused: HeaderRefused) -> None:
+def _reject_unidentified(worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int]) -> None:
+    """Reset and count a connection that has no identity and cannot have one."""
+    worker.counters.add("strangers")
+    reset(sock)
     service = listener.row.name or show(listener.row.vip, listener.row.port)
-    log.info("a connection from %s:%s to the real port of %s was closed: %s", *address, service, refused)
+    log.info("a connection from %s:%s to the real port of %s was closed: it carries no identity", *address, service)
+
+
+def _log_rejection(listener: Listener, address: tuple[str, int], reason: HeaderRefused) -> None:
+    service = listener.row.name or show(listener.row.vip, listener.row.port)
+    log.info("a connection from %s:%s to the real port of %s was closed: %s", *address, service, reason)
 
 
 def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version: int, source: str | None) -> None:
-    """Let the C extension admit this client's next headers without Python, until the table's `version` changes."""
+    """Let the C extension admit this client's next headers without Python, until the table's `version` changes.
+
+    In a secure cluster they must come from the same IPv4 address, `source`.
+    """
     client, _, server, port, tags, instance, epoch, sender, _, party = header
     if epoch != listener.row.epoch:
         return  # the epoch has just been renewed

@@ -1,6 +1,7 @@
 """Decides where a container's listener is opened in its *sandbox*, and which clients it admits there.
 
 A sandbox is the network namespace that the container engine (Docker, Kubernetes) made, as the service table records it.
+A `row` describes one listener of the container.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from appswitch.trap.worker import Worker
 _LOOPBACK = {ANY4: "127.0.0.1", ANY6: "::1"}
 
 
-def places(container: Container, row: Service) -> list[PublishedSocket]:
+def addresses_to_bind(container: Container, row: Service) -> list[PublishedSocket]:
     """Return the addresses to bind in the engine's namespace for a listener.
 
     Loopback there is included, because `kubectl port-forward` and containers under runc use it. A pod's port is bound
@@ -48,14 +49,11 @@ def admit(
     address, sandboxes = client[0], worker.table.sandboxes
     sandbox = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
     party = outsider(address) if sandbox is None else sandbox.party(worker.table.policy.access())
-    if container.in_pod and sandbox is None and _falls_to_deny(worker, party, rows[0]) and _is_nodes_root(sock, client):
+    if container.in_pod and sandbox is None and _falls_to_deny(worker, party, rows[0]) and _is_hosts_root(sock, client):
         # The kubelet shares its address with forwarded clients, so no rule could single it out.
         party = outsider(LOOPBACK4)
-    if (
-        container.is_port_open(rows[0].port, "tcp", rows[0].tags)
-        or is_loopback(address)
-        or _is_nodes_root(sock, client)
-    ):
+    is_open = container.is_port_open(rows[0].port, "tcp", rows[0].tags)
+    if is_open or is_loopback(address) or _is_hosts_root(sock, client):
         return worker.flows.admit(party, rows)
     worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
     return []
@@ -72,7 +70,7 @@ def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:
     )
 
 
-def _is_nodes_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
+def _is_hosts_root(sock: _socket.socket, client: tuple[bytes, int]) -> bool:
     """Return whether root connected from this host, as the kubelet does. A forwarded client has no socket here."""
     with suppress(OSError):
         address, port = sock.getsockname()[:2]

@@ -1,4 +1,7 @@
-"""Hands a connection that was accepted at a port of the host to one of a service's listeners, in any worker."""
+"""Hands a connection that was accepted at a port of the host to one of a service's listeners, in any worker.
+
+A `row` describes a listener, and a `Note` has the virtual addresses that its program will see.
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ def deliver(
 ) -> list[Service] | None:
     """Offer the socket to the instances in order. If one takes it, close it here and return None.
 
-    Otherwise return those whose queues are full; the rest are closed. `note_for` gives the virtual addresses.
+    Otherwise return the instances whose queues are full. The others have closed their listeners.
     """
     taken, full, _ = offer(worker, ordered, lambda row: deliver_to(worker, row, sock, note_for(row)))
     if taken is None:
@@ -39,5 +42,5 @@ def deliver_to(worker: Worker, row: Service, sock: _socket.socket, note: Note) -
     listener = worker.listeners.get(row.cookie)
     if listener is not None:
         accept.deliver(worker, listener, sock.fileno(), note)
-    else:
+    else:  # another worker's listener: pass the socket over a Unix connection to it
         handoff.send(handoff.open_carrier(row.listener), sock.fileno(), note)

@@ -1,11 +1,13 @@
-"""Routes a client at a port of `--open`: peeks at its Host header, and hands the socket to a program of that name.
+"""Accepts clients at the ports of `--open`, peeks at their Host header, and hands each to a program of that name.
 
+The supervisor binds such a port and listens. Every worker with a program that opened it accepts there, for all names.
 No data is consumed, so the program reads the whole request. A client that cannot be delivered gets an HTTP error.
 """
 
 from __future__ import annotations
 
 import _socket
+import os
 import select
 from collections.abc import Callable
 from contextlib import suppress
@@ -13,9 +15,11 @@ from dataclasses import dataclass
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
 from typing import NamedTuple
 
+from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.view import view
 from appswitch.model import opening, opening_http
 from appswitch.model.address import pack
+from appswitch.model.exposure import PublishedSocket
 from appswitch.model.opening import Opening
 from appswitch.model.opening_http import MAX_HEAD, BadRequest, HttpError, host_of
 from appswitch.model.service import Service
@@ -49,7 +53,7 @@ class _Client:
     host_port: int
     host: str = ""
     wants_body: bool = True
-    handle: int = 0
+    handle: int = 0  # of its watch in the event loop
     timer: int = 0
 
 
@@ -57,17 +61,44 @@ class _Client:
 _Stage = dict[_Client, None]
 
 
-class OpenedArrivals:
-    """The clients of `--open` ports that one worker has accepted, but not yet delivered."""
+class OpenedPorts:
+    """The ports that this worker's programs have opened, and the clients accepted there but not yet delivered."""
 
     def __init__(self, worker: Worker) -> None:
         self._worker, self._events = worker, worker.events
+        #: Each port's acceptor, and the programs that have opened it.
+        self._ports: dict[PublishedSocket, tuple[Acceptor, set[int]]] = {}
         self._reading: _Stage = {}
         self._queued: _Stage = {}
         self._refused: _Stage = {}
         #: The programs by host port and name, as of the table's `_version`.
         self._targets: dict[int, dict[str, list[_Target]]] = {}
         self._version = -1
+
+    def add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
+        """Take ownership of `fd` for program `number`. It replaces an earlier socket, which may have been shut down."""
+        acceptor = Acceptor(self._events, fd, lambda new, _: self.admit(new), self._worker.handle_fd_shortage)
+        earlier_programs = self._close_port(endpoint) if endpoint in self._ports else set()
+        self._ports[endpoint] = acceptor, earlier_programs | {number}
+        acceptor.start()
+
+    def forget(self, number: int) -> None:
+        """Remove a program that has exited. Accepted clients stay, because they may be for another program."""
+        for endpoint, (_, programs) in list(self._ports.items()):
+            programs.discard(number)
+            if not programs:
+                self._close_port(endpoint)
+
+    def program_at(self, host_port: int) -> int | None:
+        """Return any program of this worker that has opened the port."""
+        return next((min(programs) for at, (_, programs) in self._ports.items() if at.host_port == host_port), None)
+
+    def _close_port(self, endpoint: PublishedSocket) -> set[int]:
+        """Close a port, and return the programs that had opened it."""
+        acceptor, programs = self._ports.pop(endpoint)
+        acceptor.stop()
+        os.close(acceptor.fd)
+        return programs
 
     def admit(self, fd: int) -> None:
         """Take ownership of a connection from which nothing has been read."""
@@ -171,7 +202,7 @@ class OpenedArrivals:
             self._refuse(client, opening_http.not_listening(name, (target.opening.port for target in names[name])))
         else:
             if client not in self._queued:
-                self._enter(self._queued, client, lambda expired: self._refuse(expired, self._overloaded(expired)))
+                self._enter(self._queued, client, self._refuse_overloaded)
             self._worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry(client))
 
     def _deliver(self, client: _Client, rows: list[Service]) -> list[Service] | None:
@@ -194,9 +225,8 @@ class OpenedArrivals:
         if client in self._queued:
             self._route(client)
 
-    @staticmethod
-    def _overloaded(client: _Client) -> HttpError:
-        return opening_http.overloaded(client.host.removesuffix(opening.SUFFIX))
+    def _refuse_overloaded(self, client: _Client) -> None:
+        self._refuse(client, opening_http.overloaded(client.host.removesuffix(opening.SUFFIX)))
 
     # errors -----------------------------------------------------------------------------------------
 

@@ -5,7 +5,8 @@ client has no tags, so `--expose` is its permission unless a policy forbids it.
 
 A port listens only while one of its programs has a listener that takes connections. Otherwise it is shut down, but
 stays bound (`switch.published_ports`). When all accept queues are full, the worker stops accepting, so the kernel's
-queue fills as it would natively. A container's ports are also bound in its engine's namespace while it listens.
+queue fills as it would natively. While a container listens, its ports are also bound in the network namespace that its
+*engine* (Docker, Kubernetes) made. A `row` describes a listener, and a `Note` has a connection's virtual addresses.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ import logging
 import os
 import socket
 from collections.abc import Iterator
+from dataclasses import dataclass, field
 from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
 
@@ -44,35 +46,23 @@ AcceptedClient = tuple[_socket.socket, str, int]
 """An accepted socket, with the client's address and port."""
 
 
+@dataclass(slots=True, eq=False)
 class PublishedPort:
-    """A published port, shared by this worker's programs that publish it.
+    """A published port, shared by this worker's `programs` that publish it."""
 
-    `held` is a connection that was accepted while every queue was full, and `held_for` an instance of this worker that
-    may get it. `engine_program` is the program in whose engine's namespace the port is, or 0 for a port of the host.
-    """
-
-    __slots__ = (
-        "acceptor",
-        "backends",
-        "endpoint",
-        "engine_program",
-        "held",
-        "held_for",
-        "programs",
-        "sock",
-        "table_version",
-        "vip",
-    )
-    acceptor: Acceptor
-
-    def __init__(self, endpoint: PublishedSocket, vip: bytes, fd: int, engine_program: int = 0) -> None:
-        self.endpoint, self.vip, self.engine_program = endpoint, vip, engine_program
-        self.sock: View = view(fd)
-        self.programs: set[int] = set()
-        self.held: AcceptedClient | None = None
-        self.held_for: tuple[Service, Note] | None = None
-        self.table_version = -1
-        self.backends: list[Service] = []
+    endpoint: PublishedSocket
+    vip: bytes
+    sock: View
+    #: The program in whose engine's namespace the port is, or 0 for a port of the host.
+    engine_program: int
+    acceptor: Acceptor = field(init=False)
+    programs: set[int] = field(default_factory=set)
+    #: A connection that was accepted while every queue was full, and an instance of this worker that may get it.
+    held: AcceptedClient | None = None
+    held_for: tuple[Service, Note] | None = None
+    #: The listeners that may get its connections, cached for one version of the service table.
+    backends: list[Service] = field(default_factory=list)
+    table_version: int = -1
 
     @property
     def listens(self) -> bool:
@@ -83,15 +73,15 @@ class PublishedPorts:
     """The published ports of one worker's programs."""
 
     def __init__(self) -> None:
+        #: By virtual IP, address and `engine_program`.
         self._ports: dict[tuple[bytes, PublishedSocket, int], PublishedPort] = {}
 
     def publish(self, worker: Worker, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
         """Take ownership of a program's bound ports. Its listeners may already exist."""
         for endpoint, fd in ports.items():
-            key = program.identity.vip, endpoint, 0
-            published = self._ports.get(key)
+            published = self._ports.get((program.identity.vip, endpoint, 0))
             if published is None:
-                published = self._add(worker, PublishedPort(endpoint, program.identity.vip, fd))
+                published = self._add(worker, PublishedPort(endpoint, program.identity.vip, view(fd), 0))
             else:
                 os.close(fd)
             published.programs.add(program.number)
@@ -105,10 +95,10 @@ class PublishedPorts:
 
     def forget(self, worker: Worker, program: TrappedProgram) -> None:
         """Release the ports of a program that has exited. Its rows are already gone."""
-        for published in [published for published in self._ports.values() if program.number in published.programs]:
-            published.programs.discard(program.number)
-            if not published.programs:
+        for published in list(self._ports.values()):
+            if published.programs == {program.number}:
                 self._close(worker, published)
+            published.programs.discard(program.number)
 
     def held(self) -> Iterator[tuple[int, Service, Note]]:
         """Yield the connections that wait for queue space."""
@@ -117,10 +107,8 @@ class PublishedPorts:
                 yield published.held[0].fileno(), *published.held_for
 
     def _add(self, worker: Worker, published: PublishedPort) -> PublishedPort:
-        on_accept, update = (
-            partial(self._on_accept, worker, published),
-            partial(self._update_listening, worker, published),
-        )
+        on_accept = partial(self._on_accept, worker, published)
+        update = partial(self._update_listening, worker, published)
         published.acceptor = Acceptor(
             worker.events, published.sock.fileno(), on_accept, worker.handle_fd_shortage, on_shutdown=update
         )
@@ -138,26 +126,22 @@ class PublishedPorts:
     def changed(self, worker: Worker, row: Service) -> None:
         """Update the ports of a listener that was added or removed."""
         self._bind_for_container(worker, row)
-        for published in [
-            published
-            for published in self._ports.values()
-            if published.vip == row.vip and published.endpoint.port == row.port
-        ]:
-            self._update_listening(worker, published)
+        for published in list(self._ports.values()):
+            if published.vip == row.vip and published.endpoint.port == row.port:
+                self._update_listening(worker, published)
 
     def _bind_for_container(self, worker: Worker, row: Service) -> None:
         program = worker.programs.get(row.program)
         if program is None or program.engine is None:
             return
-        for endpoint in engine_ports.places(program.engine.container, row):
-            key = row.vip, endpoint, row.program
-            if key not in self._ports:
-                try:
-                    self._add(worker, PublishedPort(endpoint, row.vip, program.engine.bind(endpoint), row.program))
-                except OSError as error:
-                    log.error("%s of %s is not open at its engine's address: %s", endpoint, row.name, error.strerror)
-                else:
-                    self._ports[key].programs.add(row.program)
+        for endpoint in engine_ports.addresses_to_bind(program.engine.container, row):
+            if (row.vip, endpoint, row.program) in self._ports:
+                continue
+            try:
+                sock = view(program.engine.bind(endpoint))
+                self._add(worker, PublishedPort(endpoint, row.vip, sock, row.program)).programs.add(row.program)
+            except OSError as error:
+                log.error("%s of %s is not open at its engine's address: %s", endpoint, row.name, error.strerror)
 
     # listening --------------------------------------------------------------------------------------
 
@@ -238,12 +222,9 @@ class PublishedPorts:
         worker.balancer.count(ordered)
 
         def note_for(row: Service) -> Note:
-            local = (
-                server_address(row, client)
-                if container is None
-                else engine_ports.local_address(container, row, sock, client)
-            )
-            return Note(INGRESS, client, port, local, row.port)
+            if container is None:
+                return Note(INGRESS, client, port, server_address(row, client), row.port)
+            return Note(INGRESS, client, port, engine_ports.local_address(container, row, sock, client), row.port)
 
         full = deliver(worker, sock, client, ordered, note_for)
         if full is None:
@@ -306,7 +287,7 @@ def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
         container is not None
         and row.program == published.engine_program
         and (row.state in OPEN or container.in_pod)  # Kubernetes decides when a pod gets connections
-        and published.endpoint in engine_ports.places(container, row)
+        and published.endpoint in engine_ports.addresses_to_bind(container, row)
     )
 
 

@@ -1,75 +1,60 @@
 """Manages real ports: the TCP ports of this host at which other hosts reach a service's listener.
 
-In a cluster the supervisor holds copies of the socket and of its replay windows. So connections wait in the kernel's
-queue while a worker is replaced, and the successor keeps the *epoch*, the random value that each header must contain. A
-new epoch would reject the headers that are in flight.
+In a cluster the supervisor holds copies of the socket and of its replay windows (counters of the headers seen). So
+connections wait in the kernel's queue while a worker is replaced, and the successor keeps the *epoch*, the random value
+that each header must contain. A new epoch would reject the headers that are in flight.
+
+A listener's `row` is its entry in the service table, and `real` the descriptor of its real port, or -1.
 """
 
 from __future__ import annotations
 
-import _socket
-import logging
 import os
 import socket
 from collections.abc import Callable
-from dataclasses import replace
+from contextlib import suppress
+from dataclasses import dataclass, replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX
 from appswitch.linux.view import view
-from appswitch.model.address import pack, show
+from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.listening import TUNNEL_OVERLAP, enters_tunnel, listen
-from appswitch.peer.replay_windows import PersistentWindows
-from appswitch.peer.tcp import reset
-from appswitch.table.counters import Counters
+from appswitch.peer.listening import TUNNEL_OVERLAP, PersistentWindows, enters_tunnel, listen
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
 from appswitch.trap.sockets import Listener
 
-log = logging.getLogger("appswitch.worker")
 
-
+@dataclass(eq=False)
 class RealPorts:
     """The real ports of this worker's listeners. `store` gives the supervisor copies of a listener's descriptors."""
 
-    def __init__(
-        self,
-        table: Table,
-        events: Events,
-        hosts: Hosts,
-        new_acceptor: Callable[[Listener], Acceptor],
-        store: Callable[[Listener], None],
-    ) -> None:
-        self._table = table
-        self._events = events
-        self._hosts = hosts
-        self._new_acceptor = new_acceptor
-        self._store = store
+    table: Table
+    events: Events
+    hosts: Hosts
+    new_acceptor: Callable[[Listener], Acceptor]
+    store: Callable[[Listener], None]
 
     def open(self, listener: Listener) -> None:
         """Open and watch a real port if the service needs one. The caller must still store its copies."""
-        row = listener.row
-        if not self._needs_port(row):
-            return
-        opened = listen(self._hosts.node, listener.family)
-        if opened is not None:
+        if self._needs_port(listener.row) and (opened := listen(self.hosts.node, listener.family)) is not None:
             real, address = opened
-            listener.row = replace(row, real=(address, real.getsockname()[1]))
+            listener.row = replace(listener.row, real=(address, real.getsockname()[1]))
             listener.real = real.detach()
             self._watch(listener)
             self._begin_epoch(listener)
 
     def _needs_port(self, row: Service) -> bool:
         """Return whether a row needs a real port. In a cluster even loopback does: its virtual IP may span hosts."""
-        return not row.alone and bool(self._hosts.node.host or not row.own_only)
+        return not row.alone and bool(self.hosts.node.host or not row.own_only)
 
     def _begin_epoch(self, listener: Listener) -> None:
         """Start a new epoch, which invalidates all earlier headers for this listener."""
-        if self._hosts.node.host:
+        if self.hosts.node.host:
             epoch = os.urandom(EPOCH_SIZE)
             listener.row = replace(listener.row, epoch=epoch)
             _forget_windows(listener)
@@ -96,7 +81,7 @@ class RealPorts:
 
     def _is_current(self, listener: Listener) -> bool:
         """Return whether the real port matches this host's current address and port range."""
-        node = self._hosts.node
+        node = self.hosts.node
         host, port = view(listener.real).getsockname()[:2]
         low, high = node.port_range or (port, port)
         return (
@@ -107,7 +92,7 @@ class RealPorts:
         )
 
     def _watch(self, listener: Listener) -> None:
-        listener.acceptor = self._new_acceptor(listener)
+        listener.acceptor = self.new_acceptor(listener)
         listener.acceptor.start()
 
     def set_refusing(self, listener: Listener, refusing: bool) -> None:
@@ -136,7 +121,7 @@ class RealPorts:
 
     def _move_into_tunnel(self, listener: Listener) -> bool:
         """Move to a port in the cluster's WireGuard tunnel, if possible. The old port (`former`) accepts a while."""
-        node, row, windows = self._hosts.node, listener.row, listener.windows
+        node, row, windows = self.hosts.node, listener.row, listener.windows
         if not (isinstance(windows, PersistentWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
             return False
         if (opened := listen(node, listener.family)) is None:
@@ -144,12 +129,12 @@ class RealPorts:
         real, address = opened
         listener.windows = windows.copy()
         windows.close_fd()
-        listener.former = listener.acceptor or self._new_acceptor(listener)  # an inherited port has no acceptor yet
+        listener.former = listener.acceptor or self.new_acceptor(listener)  # an inherited port has no acceptor yet
         listener.former.start()
         listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
         listener.real = real.detach()
         self._watch(listener)
-        self._events.call_later(TUNNEL_OVERLAP, lambda: self._close_former(listener))
+        self.events.call_later(TUNNEL_OVERLAP, lambda: self._close_former(listener))
         return True
 
     def close(self, listener: Listener) -> None:
@@ -170,15 +155,15 @@ class RealPorts:
             self.close(listener)
             listener.row = replace(listener.row, real=("", 0), epoch=b"", version=listener.row.version + 1)
             self.open(listener)
-        self._store(listener)
-        self._table.put_service(listener.row)
+        self.store(listener)
+        self.table.put_service(listener.row)
 
     def renew_epoch(self, listener: Listener) -> None:
         """Start a new epoch, because the replay windows cannot hold any more senders."""
         self._begin_epoch(listener)
-        self._store(listener)
+        self.store(listener)
         listener.row = replace(listener.row, version=listener.row.version + 1)
-        self._table.put_service(listener.row)
+        self.table.put_service(listener.row)
 
 
 def _without_scope(address: str) -> bytes:
@@ -194,21 +179,6 @@ def _forget_windows(listener: Listener) -> None:
 
 def close(real: int) -> None:
     """Close a real port, and shut it down for all processes that have copies."""
-    try:
+    with suppress(OSError):  # it is no longer listening
         view(real).shutdown(socket.SHUT_RDWR)
-    except OSError:
-        pass  # it is no longer listening
     os.close(real)
-
-
-def reject_unidentified(
-    counters: Counters, listener: Listener, arrival: _socket.socket, address: tuple[str, int]
-) -> None:
-    """Reset and count a connection that has no identity and cannot have one."""
-    counters.add("strangers")
-    reset(arrival)
-    log.info(
-        "a connection from %s:%s to the real port of %s was closed: it carries no identity",
-        *address,
-        listener.row.name or show(listener.row.vip, listener.row.port),
-    )

@@ -31,7 +31,7 @@ from appswitch.trap.kernel.inbound import splice
 from appswitch.trap.program import Failure, TrappedProgram
 from appswitch.trap.transports import full_queue, remote
 from appswitch.trap.transports.attempt import flow_of
-from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
 

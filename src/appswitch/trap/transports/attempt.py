@@ -1,6 +1,7 @@
 """One trapped connect() in progress: the caller's socket, and the operations that replace it with another.
 
-An `End` is the worker's record of a connected socket, and a `Note` has a connection's virtual addresses.
+An `End` is the worker's record of a connected socket, and a `Note` has a connection's virtual addresses. A socket is
+*native* if it belongs to the program's own network namespace, and is not one that the worker has put in its place.
 """
 
 from __future__ import annotations
@@ -44,9 +45,9 @@ _COPIED_OPTIONS = tuple(
     )
 )
 
-_TCP_CLOSE, _TCP_LISTEN = 7, 10
+_TCP_CLOSE, _TCP_LISTEN = 7, 10  # linux/tcp_states.h
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
-_DISCONNECT = bytes(16)  # AF_UNSPEC
+_DISCONNECT = bytes(16)  # a sockaddr of AF_UNSPEC
 _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 
 
@@ -114,7 +115,6 @@ class Attempt:
 
     @property
     def is_native(self) -> bool:
-        """Whether the caller's socket belongs to its own namespace, rather than being an earlier replacement."""
         return self.previous_end is None or self.previous_end.kind == TCP
 
     def describe(self) -> int:
@@ -136,15 +136,14 @@ class Attempt:
 
     def options_to_copy(self) -> list[tuple[int, bytes]]:
         """Return the SOL_SOCKET options to copy to a replacement, as (name, value)."""
-        cached = self._options_to_copy
-        if cached is None:
+        if self._options_to_copy is None:
             get = self.sock.getsockopt
-            cached = self._options_to_copy = [
+            self._options_to_copy = [
                 (name, value)
                 for name, size, unset in _COPIED_OPTIONS
                 if (value := get(SOL_SOCKET, name, size)) != unset
             ]
-        return cached
+        return self._options_to_copy
 
     def copy_settings(self, new: _socket.socket) -> bool:
         """Copy the caller's socket options and O_NONBLOCK to the replacement. Returns whether it is non-blocking."""
@@ -176,7 +175,7 @@ class Attempt:
             self.program.number,
             kind,
             self.family,
-            False,
+            False,  # not the server's side
             (note.client, note.client_port),
             self.cluster_ip or (note.server, note.server_port),
             in_progress,
@@ -234,14 +233,12 @@ class Attempt:
             if self.is_native and error.errno in (errno.ENOENT, errno.ESRCH):
                 return False
             raise
-        if not self.is_native:
+        if not self.is_native or self._close_last():
             return True
-        if self._close_last():
-            return True
-        old = dups.swap(self.program, self.call, self._description, ours.fileno(), self.registered)
-        if old >= 0:
-            self.sock, self._owns = view(old), True
-        return old < 0
+        restored = dups.swap(self.program, self.call, self._description, ours.fileno(), self.registered)
+        if restored >= 0:  # the swap was undone, and this is a new copy of the old socket
+            self.sock, self._owns = view(restored), True
+        return restored < 0
 
     def _close_last(self) -> bool:
         """Close our copy of the old socket, and return whether it was the last one."""
@@ -282,6 +279,7 @@ def loopback_address(family: int, port: int, *, v4: bool, to_v6: bool = False) -
 
 
 def raw_connect(fd: int, address: bytes) -> int:
+    """Call connect() with a struct sockaddr. Returns the errno, or 0."""
     try:
         libc.call("connect", fd, address, len(address))
     except OSError as error:

@@ -5,7 +5,8 @@
        └──> FAILED: poll reports an error, and SO_ERROR or the next connect() gives the errno
 
 A descriptor can be replaced only during a trapped call. A blocking connect() is one, and so are the two ways to ask for
-the result of a non-blocking one: getsockopt(SO_ERROR), and another connect().
+the result of a non-blocking one: getsockopt(SO_ERROR), and another connect(). An `End` is the worker's record of the
+program's socket, and a `Note` has the connection's virtual addresses.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import os
 import select
 import socket
 import time
+from abc import ABC, abstractmethod
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
 from enum import Enum, auto
@@ -33,7 +35,6 @@ from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.transports.detached import DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
@@ -44,6 +45,37 @@ CHECK_INTERVAL = 0.25
 HANDOVER_TIMEOUT_WITH_DATA, HANDOVER_TIMEOUT = 0.1, 2.0
 #: Seconds for which the errno of a failure is kept. After that the kernel reports ECONNRESET.
 ERROR_LIFETIME = 60.0
+
+
+class DetachedConnect(ABC):
+    """A connect that the worker completes on its own socket, outside of any trapped call.
+
+    The code that connects sets `abort`, then calls `succeed` or `fail` once.
+    """
+
+    def __init__(self, worker: Worker, program: TrappedProgram, end: End) -> None:
+        self.worker, self.program, self.end = worker, program, end
+        #: Called if the program gives up first.
+        self.abort: Callable[[], object] = lambda: None
+        #: Called just before the program gets the connection. If it returns an errno, the connect fails instead.
+        self.veto: Callable[[], int] = lambda: 0
+
+    def new_socket(self, family: int) -> _socket.socket:
+        """Return a non-blocking socket of the host's network, with the program's user and options. Raises OSError."""
+        with ExitStack() as on_failure:
+            sock = on_failure.enter_context(closing(_socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)))
+            if self.program.identity.uid != os.geteuid():
+                os.fchown(sock.fileno(), self.program.identity.uid, -1)  # for firewall rules that match the owner
+            copy_to_remote(self.end.options, sock)
+            on_failure.pop_all()
+        return sock
+
+    @abstractmethod
+    def succeed(self, real: _socket.socket) -> None:
+        """Take ownership of `real`, which is connected, and from now on carries only the program's data."""
+
+    @abstractmethod
+    def fail(self, code: int) -> None: ...
 
 
 class BackgroundState(Enum):
@@ -66,7 +98,7 @@ class BackgroundConnect(DetachedConnect):
         self._finder, self._port, self._peer = finder, port, peer
         self._real: _socket.socket | None = None
         self._waiting: list[WaitingCall] = []
-        self._readers: set[int] = set()
+        self._readers: set[int] = set()  # the threads that were blocked reading the placeholder
         self._code = self._handle = 0
         self._ready_since = 0.0
         self._timer = Timer(worker.events, self._on_timer)
@@ -117,7 +149,7 @@ class BackgroundConnect(DetachedConnect):
         if code := self.veto():
             self.fail(code)
             return
-        if (sock := self._copy()) is None:
+        if (sock := self._copy_placeholder()) is None:
             self.close()
             return
         with closing(sock):
@@ -142,7 +174,7 @@ class BackgroundConnect(DetachedConnect):
         self._release()
         self.state, self._code = BackgroundState.FAILED, code
         self._timer.start(ERROR_LIFETIME)
-        if (sock := self._copy()) is None:
+        if (sock := self._copy_placeholder()) is None:
             self.close()
             return
         with closing(sock):
@@ -154,7 +186,7 @@ class BackgroundConnect(DetachedConnect):
         if self.state is not BackgroundState.READY or self._real is None:
             return
         if handoff.poll_now(self._peer.fileno()) & select.POLLRDHUP and not _has_data(self._peer):
-            if (sock := self._copy()) is None:  # the program only checked whether the port is open
+            if (sock := self._copy_placeholder()) is None:  # the program only checked whether the port is open
                 self.close(reset=False)
                 return
             sock.close()
@@ -199,20 +231,20 @@ class BackgroundConnect(DetachedConnect):
                 raise Failure(errno.EALREADY)
             self._park(program, call, deadline_of(sock, socket.SO_SNDTIMEO))
             return True
-        if self.state is BackgroundState.READY and (end := self._hand_over(attempt, connects=True)):
+        if self.state is BackgroundState.READY and (end := self._hand_over(attempt, in_connect=True)):
             end.in_progress = not program.reply(call)
             return True
-        code = (
-            self._code if self.state is BackgroundState.FAILED else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
-        )
+        code = self._code
+        if self.state is not BackgroundState.FAILED:
+            code = sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
         self.close()
         if code:
             tcp.disconnect(sock)
             raise Failure(code)
         return False
 
-    def _hand_over(self, attempt: Attempt, *, connects: bool = False) -> End | None:
-        """Swap in the real socket and return its record, or None if too late. `connects`: the call is connect()."""
+    def _hand_over(self, attempt: Attempt, *, in_connect: bool = False) -> End | None:
+        """Swap in the real socket and return its record, or None if too late."""
         real, old = self._real, self.end
         assert real is not None
         if handoff.poll_now(self._peer.fileno()) or (self._readers | self._finder.readers()) - {attempt.call.tid}:
@@ -225,7 +257,7 @@ class BackgroundConnect(DetachedConnect):
         copy_to_remote(attempt.program.touched_options(old.cookie, attempt.sock), real)
         fcntl.fcntl(real, fcntl.F_SETFL, 0)
         attempt.copy_settings(real)
-        if connects:
+        if in_connect:
             confirm(real)
         self.worker.ends.forget(cookie_of(real))  # the program may have had it before the placeholder
         end = attempt.register_end(cookie_of(real), REMOTE, Note(REMOTE, *old.local, *old.peer), {}, in_progress=False)
@@ -264,14 +296,15 @@ class BackgroundConnect(DetachedConnect):
             else:
                 self._timer.start(HANDOVER_TIMEOUT_WITH_DATA)
             return
-        if self.state is BackgroundState.PENDING and (sock := self._copy()) is not None:
+        if self.state is BackgroundState.PENDING and (sock := self._copy_placeholder()) is not None:
             with closing(sock):
                 if tcp.is_connecting(sock):
                     self._timer.start(CHECK_INTERVAL)
                     return
         self.close()
 
-    def _copy(self) -> _socket.socket | None:
+    def _copy_placeholder(self) -> _socket.socket | None:
+        """Return a copy of the program's placeholder, or None if it has closed that."""
         fd = self._finder.copy(partial(placeholder.is_port_in_use, self._port))
         return None if fd < 0 else _socket.socket(self.end.family, socket.SOCK_STREAM, 0, fd)
 

@@ -1,6 +1,7 @@
 """Replaces the duplicates of a socket that connect() has replaced, which come from dup(), fork() or SCM_RIGHTS.
 
-`description` is the fdinfo of the caller's descriptor before the replacement, and `ours` is the new socket.
+`description` is the fdinfo of the caller's descriptor before the replacement, and `ours` is the new socket. A *tracer*
+serves a program by ptrace instead of seccomp, and replaces its descriptors with a delay.
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ def swap(
     """
     caller_pid = program.group(call.tid)
     replaced = caller_pid, as_int(call.a0)  # a tracer may not have replaced this one yet
+    # The (pid, descriptor number) of every other reference to the old socket.
     holders = [holder for holder in program.holders(call, procfs.inode(description)) if holder != replaced]
     copies: list[int] = []
     try:

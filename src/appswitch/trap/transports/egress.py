@@ -1,4 +1,7 @@
-"""Connects to an address outside AppSwitch, with a socket of the host's network, or of a container's engine network."""
+"""Connects to an address outside AppSwitch, with a socket of the host's network.
+
+For a container, the socket is made in the network namespace that its *engine* (Docker, Kubernetes) gave it.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +42,7 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
         new = _socket.socket(attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
     try:
         if program.identity.uid != os.geteuid():
-            # For firewall rules and services that check a socket's owner.
-            os.fchown(new.fileno(), program.identity.uid, -1)
+            os.fchown(new.fileno(), program.identity.uid, -1)  # for firewall rules and services that check the owner
         nonblocking = attempt.copy_settings(new)
         apply_options(new, attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
@@ -64,7 +66,7 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
         elif code == 0:
             program.reply(call)
         else:
-            wait_established(worker, program, call, os.dup(new.fileno()), lambda end: attempt.record(flow.ended(end)))
+            wait_established(worker, program, call, os.dup(new.fileno()), lambda code: attempt.record(flow.ended(code)))
     finally:
         new.close()
 

@@ -1,7 +1,8 @@
 """Handles a trapped connect() to a server whose accept queue is full. As in the kernel, it waits for space.
 
 A connection is queued by a *carrier*, a Unix connection to the listener that passes the server's socket and a `Note`
-with the virtual addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server.
+with the virtual addresses. Of a socket pair, `ours` goes to the client and `theirs` to the server. A `row` describes
+the server's listener, and an `End` is the worker's record of the client's socket.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ import os
 import select
 import socket
 from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
 from socket import SOL_SOCKET
 
 from appswitch.linux.seccomp import Call
@@ -56,143 +59,121 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
             ours.close()
         theirs.close()  # another process also has the socket
     if nonblocking or not attempt.program.generator.valid(attempt.call):
-        tcp.connect(attempt, _DeferredDelivery(worker, row), note)
+        tcp.connect(attempt, lambda fd, note: _deliver_later(worker, row, os.dup(fd), note), note)
     else:
-        _retry_later(attempt, row, retry)
-
-
-def _retry_later(attempt: Attempt, row: Service, retry: Callable[[], None]) -> None:
-    waiting = attempt.worker.pending.park(attempt.program, attempt.call)
-    waiting.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
-    attempt.worker.backlog_waiters.wait(row.cookie, lambda: waiting.resume(retry))
+        parked = worker.pending.park(attempt.program, attempt.call)
+        parked.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
+        worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
 
 
 def _connecting_pair() -> tuple[socket.socket, socket.socket]:
     """Return a Unix pair whose first end polls like a connecting TCP socket: neither readable nor writable."""
     ours, theirs = socket.socketpair()
     ours.setsockopt(SOL_SOCKET, socket.SO_SNDBUF, 0)
-    try:
+    with suppress(BlockingIOError):
         while True:
             ours.send(bytes(256), socket.MSG_DONTWAIT)
-    except BlockingIOError:
-        return ours, theirs
+    return ours, theirs
 
 
+@dataclass(eq=False)
 class QueuedConnect:
-    """A connect() over a Unix pair that waits for queue space, with or without a blocked call."""
+    """A connect() over a Unix pair that waits for queue space. `record` receives its errno, or 0."""
 
-    def __init__(
-        self,
-        worker: Worker,
-        row: Service,
-        note: Note,
-        end: End,
-        theirs: socket.socket,
-        finder: SocketFinder,
-        record: Callable[[Service, int], None],
-    ) -> None:
-        self._worker = worker
-        self._row = row
-        self._note = note
-        self._end = end
-        self._theirs = theirs
-        self._finder = finder
-        self._record = record
-        self._waiting: list[WaitingCall] = []
-        worker.connecting[end.cookie] = self
-        worker.ends.note_closed(end.cookie)  # if the worker dies, the connection must count as closed
-        worker.backlog_waiters.hold(row, theirs.fileno(), note, self._retry)
+    worker: Worker
+    row: Service
+    note: Note
+    end: End
+    theirs: socket.socket
+    finder: SocketFinder
+    record: Callable[[Service, int], None]
+    blocked_calls: list[WaitingCall] = field(default_factory=list)
+
+    def __post_init__(self) -> None:
+        self.worker.connecting[self.end.cookie] = self
+        self.worker.ends.persist_closed(self.end.cookie)  # if the worker dies, the connection must count as closed
+        self._wait_for_space()
+
+    def _wait_for_space(self) -> None:
+        self.worker.backlog_waiters.hold(self.row, self.theirs.fileno(), self.note, self._retry)
 
     def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         """Park a blocking connect() on this socket until the outcome is known."""
-        waiting = self._worker.pending.park(program, call)
+        waiting = self.worker.pending.park(program, call)
         waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
-        waiting.at_end(lambda: self._waiting.remove(waiting))
-        self._waiting.append(waiting)
+        waiting.at_end(lambda: self.blocked_calls.remove(waiting))
+        self.blocked_calls.append(waiting)
 
     def _retry(self) -> None:
-        if handoff.poll_now(self._theirs.fileno()) & select.POLLHUP:  # closed, or cut by a new policy
-            self._finish(errno.ECONNABORTED)
-            return
-        ours = self._finder.copy()
-        if ours < 0:
+        is_hung_up = handoff.poll_now(self.theirs.fileno()) & select.POLLHUP  # closed, or ended by a new policy
+        if is_hung_up or (ours := self.finder.copy()) < 0:
             self._finish(errno.ECONNABORTED)
             return
         with socket.socket(fileno=ours) as client:
             try:
-                carrier = handoff.open_carrier(self._row.listener)
+                carrier = handoff.open_carrier(self.row.listener)
             except BlockingIOError:
-                self._worker.backlog_waiters.hold(self._row, self._theirs.fileno(), self._note, self._retry)
+                self._wait_for_space()
                 return
             except OSError:
                 self._finish(errno.ECONNREFUSED)  # poll() reports an error and a hang-up
                 return
-            try:
-                while self._theirs.recv(1 << 16, socket.MSG_DONTWAIT):  # discard the filler of `_connecting_pair`
+            with suppress(BlockingIOError):
+                while self.theirs.recv(1 << 16, socket.MSG_DONTWAIT):  # discard the filler of `_connecting_pair`
                     pass
-            except BlockingIOError:
-                pass
-            self._worker.buffers.apply(client)
-        handoff.send(carrier, self._theirs.fileno(), self._note)
-        self._worker.counters.add("unix")
+            self.worker.buffers.apply(client)
+        handoff.send(carrier, self.theirs.fileno(), self.note)
+        self.worker.counters.add("unix")
         self._finish(0)
-        self._worker.backlog_waiters.wake_one(self._row.cookie)
+        self.worker.backlog_waiters.wake_one(self.row.cookie)
 
     def _finish(self, code: int) -> None:
-        self._record(self._row, code)
-        del self._worker.connecting[self._end.cookie]
-        self._theirs.close()
-        self._end.closed = bool(code)
-        self._worker.ends.note_closed(self._end.cookie, bool(code))
-        for waiting in self._waiting.copy():
+        self.record(self.row, code)
+        del self.worker.connecting[self.end.cookie]
+        self.theirs.close()
+        self.end.closed = bool(code)
+        self.worker.ends.persist_closed(self.end.cookie, bool(code))
+        for waiting in self.blocked_calls.copy():
             if waiting.answer(code):
-                self._end.in_progress = False
+                self.end.in_progress = False
 
 
-def put(worker: Worker, row: Service, end: int, note: Note) -> None:
-    """Put the server's socket into a listener's queue, now or when there is space. The caller keeps `end`."""
+def put(worker: Worker, row: Service, fd: int, note: Note) -> None:
+    """Put the server's socket into a listener's queue, now or when there is space. The caller keeps `fd`."""
     try:
-        handoff.send(handoff.open_carrier(row.listener), end, note)
+        handoff.send(handoff.open_carrier(row.listener), fd, note)
     except BlockingIOError:
-        _DeferredDelivery(worker, row)(end, note)
+        _deliver_later(worker, row, os.dup(fd), note)
     except OSError:
         pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-class _DeferredDelivery:
-    def __init__(self, worker: Worker, row: Service) -> None:
-        self._worker = worker
-        self._row = row
+def _deliver_later(worker: Worker, row: Service, fd: int, note: Note) -> None:
+    """Take ownership of the server's socket, and put it into the listener's queue when there is space."""
 
-    def __call__(self, end: int, note: Note) -> None:
-        self._wait_for_space(os.dup(end), note)
-
-    def _wait_for_space(self, copy: int, note: Note) -> None:
-        self._worker.backlog_waiters.hold(self._row, copy, note, lambda: self._retry(copy, note))
-
-    def _retry(self, copy: int, note: Note) -> None:
-        if _has_given_up(copy):
-            os.close(copy)
-            return
+    def retry() -> None:
         try:
-            carrier = handoff.open_carrier(self._row.listener)
+            carrier = None if _has_given_up(fd) else handoff.open_carrier(row.listener)
         except BlockingIOError:
-            self._wait_for_space(copy, note)
+            _deliver_later(worker, row, fd, note)
             return
         except OSError:
-            os.close(copy)  # the listener has closed, so the client sees a reset or an end of file
-            return
+            carrier = None  # the listener has closed, so the client sees a reset or an end of file
         try:
-            handoff.send(carrier, copy, note)
+            if carrier is None:
+                return
+            handoff.send(carrier, fd, note)
         finally:
-            os.close(copy)
-        self._worker.backlog_waiters.wake_one(self._row.cookie)
+            os.close(fd)
+        worker.backlog_waiters.wake_one(row.cookie)
+
+    worker.backlog_waiters.hold(row, fd, note, retry)
 
 
-def _has_given_up(end: int) -> bool:
+def _has_given_up(fd: int) -> bool:
     """Return whether the client has closed without sending. The kernel would never have connected such a client."""
     try:
-        return not view(end).recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+        return not view(fd).recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
     except BlockingIOError:
         return False
     except OSError:

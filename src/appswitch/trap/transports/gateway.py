@@ -25,7 +25,7 @@ from appswitch.peer import tcp
 from appswitch.peer.dialer import State
 from appswitch.peer.gateway_dialer import Declined, GatewayDialer
 from appswitch.trap.remote_connect import host_family
-from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.background import DetachedConnect
 
 _EVENTS = select.EPOLLOUT | select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 
@@ -65,7 +65,8 @@ class GatewayConnect(GatewayDialer):
         else:
             if self.should_keep_gateway:
                 self._worker.egress_gateways.choose(connect.program.number, connect.end.peer[0], self.row)
-            if code or not (code := self._check_policy()):
+            code = code or self._check_policy()
+            if self.reply.code or not code:  # `_check_policy` has recorded a denial itself
                 self._record(self._flow.ended(code))
         if sock is not None and not code:
             self._worker.counters.add("egress")
@@ -123,7 +124,10 @@ class GatewayConnect(GatewayDialer):
         self._record(self._flow.abandoned())
 
     def _check_policy(self) -> int:
-        """Return EACCES if a new policy denies this, or 0. `--cut` misses a socket that no program has yet."""
+        """Return EACCES if a policy that arrived meanwhile denies this connection, or 0.
+
+        `policy apply --cut`, which closes denied connections, cannot find a socket that no program has yet.
+        """
         access, (destination, port) = self._worker.table.policy.access(), self._connect.end.peer
         verdict = access.verdict(access.party(self._connect.program.identity), outsider(destination), port, TCP)
         if not verdict.allowed:

@@ -27,10 +27,13 @@ def offer(
     hand_over: Callable[[Service], T],
     refusals: tuple[type[OSError], ...] = (OSError,),
 ) -> OfferResult[T]:
-    """Try `hand_over` up to the first remote instance. It raises BlockingIOError if full, `refusals` if closed."""
+    """Call `hand_over` for each instance until one succeeds, or one is on another host.
+
+    It must raise BlockingIOError if the accept queue is full, and one of `refusals` if the listener is closed.
+    """
     full: list[Service] = []
     for index, row in enumerate(ordered):
-        if full and row.state == STALLED != full[0].state:
+        if full and row.state == STALLED and full[0].state != STALLED:
             break  # waiting for a busy instance is better than queueing at one that has stopped accepting
         if row.remote:
             return OfferResult(None, full, ordered[index:])

@@ -2,8 +2,9 @@
 
 A socket of this host's network replaces the caller's. It first sends a header with the client's identity, and the
 program's data then goes directly to the other host. If an instance fails, a `dialer` connects the same socket to the
-next one, even after the program has received it. An `End` is the worker's record of that socket. The *compiled core* is
-the worker's C fast path, which starts common connects and leaves the difficult ones to this file.
+next one, even after the program has received it. An `End` is the worker's record of that socket, and a `Reach` is the
+routing decision. The *compiled core* is the worker's C fast path, which starts common connects and leaves the difficult
+ones to this file.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Sequence
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 from itertools import chain, islice
 from socket import IPPROTO_TCP, SOCK_STREAM
@@ -37,13 +38,12 @@ from appswitch.trap.remote_connect import Address, RemoteConnect
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import copy_to_remote
 from appswitch.trap.transports.attempt import Attempt
-from appswitch.trap.transports.background import BackgroundConnect
-from appswitch.trap.transports.detached import DetachedConnect
+from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
 from appswitch.trap.transports.egress import CONNECTED, confirm
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
-_FASTOPEN_NO_COOKIE = 34
+_FASTOPEN_NO_COOKIE = 34  # linux/tcp.h
 #: Seconds that getsockopt(SO_ERROR) may wait for the next instance. That covers a LAN, and stalls no event loop.
 FAILOVER_GRACE = 0.005
 #: The maximum number of further ClusterIP endpoints that one socket may fail over to.
@@ -61,7 +61,7 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
         targets = dict.fromkeys(rows, server) | _fallback_targets(attempt)
         dialer = _EndpointsConnect(worker, attempt.family, targets, client, party)
     dialer.recorder = attempt.recorder("remote")
-    started, attempt.started_remote = attempt.started_remote, None
+    started, attempt.started_remote = attempt.started_remote, None  # the compiled core's socket and unsent header
     with closing(started[0] if started else _socket.socket(dialer.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as new:
         nonblocking = attempt.copy_settings(new)
         options = attempt.options()
@@ -79,7 +79,7 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
             raise Failure(dialer.code)
         if dialer.unsent:
             attempt.restore_options(options)
-            _BackgroundDial(BackgroundConnect.begin(attempt, note), dialer, _copy(dialer, new))
+            _BackgroundDial(BackgroundConnect.begin(attempt, note), dialer, _duplicate(dialer, new))
             return
         end = _install(attempt, dialer, new, note, nonblocking)
         follow(worker, program, call, dialer, new, end, nonblocking=nonblocking)
@@ -231,6 +231,8 @@ def _wait_or_answer(
 def _wait_for_answer(
     worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
+    """Block a connect() until the connection is established or has failed, and then answer it."""
+
     def done(code: int, ours: _socket.socket) -> None:
         if code:
             program.fail(call, code)
@@ -261,7 +263,7 @@ def _wait(
     done: Callable[[int, _socket.socket], None],
 ) -> WaitingCall:
     """Block a call until the connect ends, then call `done(errno, socket)`. If interrupted, keep the outcome."""
-    ours = _copy(dialer, sock)
+    ours = _duplicate(dialer, sock)
     waiting = dialer.waiting = worker.pending.park(program, call)
     outcome: int | None = None
 
@@ -351,12 +353,12 @@ def answer_error(
             _move_to_background(worker, program, call, cookie, dialer)
         answer(0)
 
-    ours = _copy(dialer, sock)
     code = dialer.code
-    try:
+    with closing(_duplicate(dialer, sock)) as ours:
         if dialer.state is not State.FAILED:
-            if not (dialer.attempts > 1 if is_connecting(ours) else has_failed(ours) and dialer.more):
-                _settle(worker, cookie, ours, dialer)  # the program asks too early, or the kernel's answer is final
+            is_failing_over = dialer.attempts > 1 if is_connecting(ours) else has_failed(ours) and dialer.more
+            if not is_failing_over:  # the program asks too early, or the kernel's answer is final
+                _stop_tracking_if_done(worker, cookie, ours, dialer)
                 return False
             outcome = dialer.check(ours)
             if outcome is None:
@@ -364,8 +366,6 @@ def answer_error(
                 waiting.until(time.monotonic() + FAILOVER_GRACE, partial(worker.handle, too_slow, program, call))
                 return True
             code = outcome
-    finally:
-        ours.close()
     worker.remote_connects.forget(cookie)
     answer(code)
     return True
@@ -380,22 +380,20 @@ def _move_to_background(
             connect = BackgroundConnect.install(attempt, Note(REMOTE, *end.local, *end.peer))
             connect.promised = True
             worker.remote_connects.forget(cookie)
-            _BackgroundDial(connect, dialer, _copy(dialer, attempt.sock))
+            _BackgroundDial(connect, dialer, _duplicate(dialer, attempt.sock))
 
 
-def _copy(dialer: RemoteConnect, sock: _socket.socket) -> _socket.socket:
+def _duplicate(dialer: RemoteConnect, sock: _socket.socket) -> _socket.socket:
     return _socket.socket(dialer.family, SOCK_STREAM, 0, os.dup(sock.fileno()))
 
 
-def _settle(worker: Worker, cookie: int, sock: _socket.socket, dialer: RemoteConnect) -> None:
+def _stop_tracking_if_done(worker: Worker, cookie: int, sock: _socket.socket, dialer: RemoteConnect) -> None:
     if is_connecting(sock):
         return
     worker.remote_connects.forget(cookie)
     if not has_failed(sock):
-        try:
+        with suppress(OSError):  # the program will get the error
             dialer.established(sock)
-        except OSError:
-            pass  # the program will get the error
 
 
 def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
@@ -405,10 +403,9 @@ def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Bor
         return False
     if not dialer.is_unattended():
         raise Failure(errno.EALREADY)
-    ours = _copy(dialer, sock)
-    try:
+    with closing(_duplicate(dialer, sock)) as ours:
         if dialer.state is not State.FAILED and not is_connecting(ours) and not (has_failed(ours) and dialer.more):
-            _settle(worker, end.cookie, ours, dialer)
+            _stop_tracking_if_done(worker, end.cookie, ours, dialer)
             return False
         outcome = dialer.check(ours)
         if outcome:
@@ -418,5 +415,3 @@ def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Bor
             raise Failure(errno.EALREADY)
         _wait_or_answer(worker, program, call, dialer, ours, end)
         return True
-    finally:
-        ours.close()

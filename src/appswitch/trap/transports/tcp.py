@@ -1,7 +1,8 @@
 """Connects over TCP on this host, without replacing the caller's socket.
 
 The socket is connected to an *acceptor*, a listener that the worker has in the caller's own namespace. The accepted
-socket then goes to the server. Epoll registrations, duplicates and options need no special handling.
+socket then goes to the server. Epoll registrations, duplicates and options need no special handling. A `Note` has the
+connection's virtual addresses, and `deliver` passes the server's socket to the server.
 """
 
 from __future__ import annotations
@@ -30,18 +31,20 @@ DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
 
 @functools.cache
 def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], bytes]:
-    """Return an acceptor's key and sockaddr. `v4`: the destination is IPv4. `dual`: the server listens on IPv6."""
+    """Return an acceptor's key (its family, and `v4`) and sockaddr, for a client's socket of `family`.
+
+    `v4` means that the destination is IPv4, and `dual` that the server listens on IPv6.
+    """
     to_v6 = v4 and dual
-    return (int(AF_INET6 if to_v6 or not v4 else AF_INET), v4), loopback_address(
-        family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6
-    )
+    acceptor_family = int(AF_INET6 if to_v6 or not v4 else AF_INET)
+    return (acceptor_family, v4), loopback_address(family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6)
 
 
 def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
     """Connect the caller's socket inside its namespace, deliver the accepted socket, and answer with the result."""
     program, call = attempt.program, attempt.call
-    kind, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
-    acceptor = program.acceptors.get(kind)
+    key, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
+    acceptor = program.acceptors.get(key)
     if acceptor is None:
         raise Failure(errno.EADDRNOTAVAIL)
     _drain(acceptor)

@@ -1,4 +1,7 @@
-"""Carries out a trapped connect() between two programs of one host with a Unix pair, several times faster than TCP."""
+"""Carries out a trapped connect() between two programs of one host with a Unix pair, several times faster than TCP.
+
+A `Note` has the connection's virtual addresses, and an `End` is the worker's record of the client's socket.
+"""
 
 from __future__ import annotations
 
@@ -73,12 +76,16 @@ def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = Fa
             tcp.connect(attempt, deliver, note)
             return
         deliver(theirs.fileno(), to_server)
-        worker.ends.note_closed(end.cookie, False)
+        worker.ends.persist_closed(end.cookie, False)
     finally:
         ours.close()
         theirs.close()
     attempt.record_connected("unix")
-    _answer(attempt, end, nonblocking)
+    worker.counters.add("unix")
+    if nonblocking:
+        attempt.program.fail(attempt.call, errno.EINPROGRESS)  # so that the program gets the same events as natively
+    elif attempt.program.reply(attempt.call):  # otherwise the call was interrupted, and its restart returns 0
+        end.in_progress = False
 
 
 def copy_options(options: Options, ours: _socket.socket) -> Options:
@@ -103,12 +110,3 @@ def _install(attempt: Attempt, ours: _socket.socket, note: Note) -> End | None:
         if not swapped:
             worker.ends.forget(end.cookie)
     return end if swapped else None
-
-
-def _answer(attempt: Attempt, end: End, nonblocking: bool) -> None:
-    attempt.worker.counters.add("unix")
-    if nonblocking:
-        attempt.program.fail(attempt.call, errno.EINPROGRESS)  # so that the program gets the same events as natively
-    elif attempt.program.reply(attempt.call):
-        end.in_progress = False
-    # Otherwise the call was interrupted, and its restart returns 0.
