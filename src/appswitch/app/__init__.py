@@ -1,5 +1,4 @@
-"""Implements `appswitch app`, which runs the programs of an application file (docs/apps.md). It is a client of the
-switch.
+"""Implements `appswitch app`, a client of the switch that runs the programs of an application file (docs/apps.md).
 
 A *part* is one entry of app.toml. A *copy* is one running application, such as that of a git worktree. `file/` turns
 app.toml into a plan (`plan.py`), and `runner/` is the background process that carries it out. Commands find a runner

@@ -1,4 +1,4 @@
-"""Builds and executes the `appswitch run` command line that starts a part of an application."""
+"""Builds and executes the `appswitch run` command line that starts a part (one entry of app.toml)."""
 
 from __future__ import annotations
 
@@ -16,6 +16,7 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
     path = [os.path.abspath(entry) for entry in sys.path if entry]
     code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
     compiled = launcher.installed() if " " not in sys.executable else None
+    # The compiled launcher takes the interpreter and its flags as one argument, as in a "#!" line.
     python = [str(compiled), f"{sys.executable} -IS"] if compiled else [sys.executable, "-IS"]
     return [*python, f"-c{code}", "run", f"--run-dir={run_dir}", *options, "--", *command]
 

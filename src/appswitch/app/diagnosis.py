@@ -1,6 +1,7 @@
-"""Corrects the status that an application's runner reports with what the switch knows now. Pure.
+"""Corrects the status that an application's runner process reports with what the switch knows now.
 
-This is needed because the runner stops polling the switch once a part is ready, and because it may have been killed.
+This is needed because the runner stops polling the switch once a part (an entry of app.toml) is ready, and because it
+may have been killed. A *copy* is one running application, identified by its digest. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -19,9 +20,8 @@ def diagnose_instance(row: InstanceStatus, copy_digest: str, observation: Observ
     """Return the corrected status of an instance whose runner is up. `observation` is None if no switch answers."""
     if row.state != status.READY:
         return row
-    program = observation and next(
-        (each for each in observation.own_programs(copy_digest) if each.pid == row.pid), None
-    )
+    programs = observation.own_programs(copy_digest) if observation else ()
+    program = next((each for each in programs if each.pid == row.pid), None)
     if observation is None or program is None:
         reason = "the switch is down" if observation is None else "it has lost its switch"
         return row._replace(state=status.DISCONNECTED, detail=f"{reason}: use `appswitch app up`", urls=[])
@@ -55,15 +55,15 @@ def diagnose_copy(record: CopyRecord, observation: Observation | None, *, has_ru
 
 
 def is_part(program: ObservedProgram) -> bool:
-    """Return whether a program is a part, rather than a readiness marker or a command of `app run`."""
+    """Return whether a program is a part, rather than a command of `app run` or a program that only holds a name."""
     return program.label not in (program.name, f"{program.name}/{COMMAND_PART}")
 
 
 def _unrecorded_status(program: ObservedProgram, application: str) -> InstanceStatus:
-    """Build the status of a part that only the switch knows, deriving its key from its label."""
+    """Build the status of a part that only the switch knows. In `shop`, the label `b.a.shop/web` has key `a/b/web`."""
     host, _, part = (program.label or "").partition("/")
-    key = "/".join([*reversed(f".{host}".removesuffix(f".{application}").split(".")[1:]), part])
-    state, detail = (
-        (status.ORPHANED, _ORPHANED_DETAIL) if program.managed else (status.RUNNING, "by systemd or app exec")
-    )
+    subdomains = f".{host}".removesuffix(f".{application}").split(".")[1:]
+    key = "/".join([*reversed(subdomains), part])
+    state = status.ORPHANED if program.managed else status.RUNNING
+    detail = _ORPHANED_DETAIL if program.managed else "by systemd or app exec"
     return InstanceStatus(key, key, f"{host}/{part}", (), state, detail, program.pid)

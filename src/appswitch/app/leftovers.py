@@ -1,4 +1,7 @@
-"""Stops the parts of an application whose runner process is gone, and waits until the switch has removed them."""
+"""Stops an application's parts (its entries in app.toml) after the runner process that supervised them is gone.
+
+`copy_digest` identifies the running application. A *managed* program is one that a runner has started.
+"""
 
 from __future__ import annotations
 
@@ -22,13 +25,11 @@ _REMOVAL_TIMEOUT = 3.0
 def pin_namespaces(run_dir: RunDir, copy_digest: str, programs: dict[ObservedProgram, ProcessTree]) -> None:
     """Make each tree hold its program's namespace open, if the switch still lists the program. Raises SwitchError."""
     processes = program_processes.scan()
-    pinned = [
-        program
-        for program, tree in programs.items()
-        if tree.pin(
-            program.namespace, [process.thread for process in processes if process.namespace == program.namespace]
-        )
-    ]
+    pinned = []
+    for program, tree in programs.items():
+        threads = [process.thread for process in processes if process.namespace == program.namespace]
+        if tree.pin(program.namespace, threads):
+            pinned.append(program)
     confirmed: set[int] = set()
     try:
         confirmed = {program.number for program in observe(run_dir, copy_digest).programs} if pinned else confirmed
@@ -73,7 +74,8 @@ def stop(
     pids = {tree.root_pid for _, tree in remaining}
     while remaining:
         processes, still_needed = program_processes.scan(), plan.needed(graph, (row.key for row, _ in remaining))
-        for row, tree in [item for item in remaining if item[0].key not in still_needed] or list(remaining):
+        due = [(row, tree) for row, tree in remaining if row.key not in still_needed]
+        for row, tree in due or list(remaining):  # none is due if the dependencies form a cycle
             if tree.stop_step(processes, time.monotonic(), timeout, row.stop_signal):
                 remaining.remove((row, tree))
                 survivors += tree.survivors

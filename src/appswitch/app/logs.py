@@ -36,9 +36,8 @@ def split(data: bytes, *, final: bool = False) -> tuple[list[str], bytes]:
     if rest and (final or len(rest) >= MAX_LINE):
         lines, rest = [*lines, rest], b""
     texts = (line.decode(errors="replace") for line in lines)
-    return [
-        clean(text[offset : offset + MAX_LINE]) for text in texts for offset in range(0, len(text) or 1, MAX_LINE)
-    ], rest
+    pieces = (text[offset : offset + MAX_LINE] for text in texts for offset in range(0, len(text) or 1, MAX_LINE))
+    return [clean(piece) for piece in pieces], rest
 
 
 def clean(text: str) -> str:
@@ -71,9 +70,8 @@ class LogFile:
 def read(directory: Path, keys: Collection[str], tail: int | None, until: float = math.inf) -> Iterator[LogLine]:
     """Return the lines of these parts, oldest first. `tail` limits the number of lines of each part."""
     streams = ((line for line in _read_lines(directory, key) if line.time <= until) for key in keys)
-    return heapq.merge(
-        *(lines if tail is None else deque(lines, tail) for lines in streams), key=lambda line: line.time
-    )
+    tails = (lines if tail is None else deque(lines, tail) for lines in streams)
+    return heapq.merge(*tails, key=lambda line: line.time)
 
 
 def _read_lines(directory: Path, key: str) -> Iterator[LogLine]:

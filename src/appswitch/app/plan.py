@@ -1,4 +1,4 @@
-"""The plan of an application: all its parts, with includes flattened. `file.planner` builds it for the runner. Pure.
+"""The plan of an application: all its parts, with includes flattened. `file.planner` builds it for the runner process.
 
 A plan describes one *copy*, which is an application file run under one name, such as that of a git worktree.
 """
@@ -25,7 +25,7 @@ class Part(NamedTuple):
     `key` is its name in commands, such as `api` or `pay/api`, and `host` is the name of its virtual host. `options` and
     `links` are passed to `appswitch run`. `needs` has the keys of its dependencies; `is_needed` is true if another part
     depends on it. It is ready when it listens on one of `ports`, or on any port if that list is empty. `opens` has the
-    host's ports that are opened for it.
+    host's ports that are opened for it; with `opens_any`, so is every port that it listens on.
     """
 
     key: str
@@ -58,13 +58,11 @@ class Part(NamedTuple):
 
     @property
     def marker(self) -> str | None:
-        """The name that is registered to tell other hosts that the part is ready, or None if they need no such
-        signal.
-        """
-        is_visible = self.kind == EXTERNAL or (
-            self.kind != ONCE and (self.ready == LISTEN or self.health) and self.health != "cmd"
-        )
-        return f"{self.key.rpartition('/')[2]}.ready.{self.host}" if self.is_needed and not is_visible else None
+        """The name that is registered to tell other hosts that the part is ready, or None if its listener does that."""
+        listener_shows_readiness = self.kind != ONCE and (self.ready == LISTEN or self.health) and self.health != "cmd"
+        if not self.is_needed or self.kind == EXTERNAL or listener_shows_readiness:
+            return None
+        return f"{self.key.rpartition('/')[2]}.ready.{self.host}"
 
     def runs_like(self, other: Part) -> bool:
         """Return whether a process that was started for this part can also serve as `other`.
@@ -112,9 +110,7 @@ class Plan(NamedTuple):
         return {key: part.needs for key, part in self.parts.items()}
 
     def select(self, selectors: Sequence[str], *, with_needs: bool = False) -> list[str]:
-        """Return the keys of the parts to start, or all if `selectors` is empty. Raises SwitchError for an unknown
-        one.
-        """
+        """Return the keys of the parts to start, or all without `selectors`. Raises SwitchError for an unknown one."""
         keys = select({key: part.label for key, part in self.parts.items()}, selectors)
         chosen = {*keys, *(needed(self.graph, keys) if with_needs else ())}
         return [key for key, part in self.parts.items() if key in chosen and part.kind != EXTERNAL]

@@ -30,6 +30,7 @@ class ProcessTree:
         self.root_pid, self._is_child = root_pid, is_child
         #: The kernel reuses the inode number of a freed namespace immediately, so a descriptor keeps it alive.
         self.namespace, self._namespace_fd = 0, -1
+        #: These sets hold values of `ProcessInfo.key`, which unlike pids are never reused.
         self._known_keys: set[str] = set()
         self._initial_keys: set[str] | None = None
         self._signalled: set[str] = set()
@@ -72,7 +73,7 @@ class ProcessTree:
         if self._initial_keys is None:
             self._initial_keys, self._stop_started_at, self._timeout = {process.key for process in tree}, now, timeout
         elapsed = now - self._stop_started_at
-        self._timeout = min(self._timeout, max(timeout, elapsed))
+        self._timeout = min(self._timeout, max(timeout, elapsed))  # a later call may shorten it, but not into the past
         if tree and elapsed >= self._timeout:
             self.was_killed = True
             for process in tree:

@@ -1,7 +1,7 @@
 """Asks the switch about an application, and decides which of its parts are ready and whether its names are free.
 
-A *copy* is one running application, identified by `plan.digest`. A *marker* is a name that announces a part's
-readiness.
+A *part* is one entry of app.toml. A *copy* is one running application, identified by `plan.digest`; its *runner* is the
+process that starts the parts. A *marker* is a name that is registered only to announce that a part is ready.
 """
 
 from __future__ import annotations

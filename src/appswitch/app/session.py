@@ -1,4 +1,7 @@
-"""The client side of the connection from an `appswitch app` command to a runner. `runner.server` has the protocol."""
+"""The client side of the connection from an `appswitch app` command to an application's background process (*runner*).
+
+`runner.server` describes the protocol.
+"""
 
 from __future__ import annotations
 
@@ -22,8 +25,8 @@ _RETRY_INTERVAL, _LOCK_TIMEOUT, _STATUS_TIMEOUT = 0.02, 120.0, 5.0
 class Session:
     """A connection to a runner. `on_lines` is called with a part's key and its output lines.
 
-    The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_exited`
-    is also set, it was killed.
+    The public attributes hold the last status event. `is_closed` means that the runner has exited; unless `has_ended`
+    is also set, it was killed. `is_kept` means that the application stays up after all commands have disconnected.
     """
 
     def __init__(self, state: StateDir, sock: socket.socket, on_lines: Callable[[str, list[LogLine]], None]) -> None:
@@ -42,9 +45,7 @@ class Session:
             wire.send(self._sock, {"op": op, **fields}, limit=MAX_MESSAGE)
 
     def wait(self, is_done: Callable[[], bool] = lambda: False, timeout: float | None = None) -> bool:
-        """Handle events until all requests are answered and `is_done()`, or the runner exits. Return False on
-        timeout.
-        """
+        """Handle events until all requests are answered and `is_done()`, or the runner exits. False means a timeout."""
         deadline = None if timeout is None else time.monotonic() + timeout
         while not self.is_closed and not (self._answered >= self._sent and is_done()):
             if received := self._incoming.take():

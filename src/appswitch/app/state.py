@@ -1,6 +1,7 @@
 """The state directory of one running application (a *copy*): its runner's lock and socket, last status and logs.
 
-The directory belongs to the user, not to the switch, so logs outlive both the runner and the switch.
+The *runner* is the process that supervises the application. The directory belongs to the user, so logs outlive both
+the runner and the switch.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from appswitch.app.status import InstanceStatus
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+
+_BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
 
 class CopyRecord(NamedTuple):
@@ -43,7 +46,7 @@ class CopyRecord(NamedTuple):
 
     @property
     def is_of_this_boot(self) -> bool:
-        return self.boot == _read_id("/proc/sys/kernel/random/boot_id")
+        return self.boot == _read_id(_BOOT_ID)
 
 
 class StateDir:
@@ -113,7 +116,7 @@ class StateDir:
     def write(self, record: CopyRecord) -> None:
         """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
         document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
-        document["boot"] = record.boot or _read_id("/proc/sys/kernel/random/boot_id")
+        document["boot"] = record.boot or _read_id(_BOOT_ID)
         (self.path / "status.new").write_text(json.dumps(document))
         os.replace(self.path / "status.new", self.path / "status.json")
 

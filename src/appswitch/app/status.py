@@ -1,4 +1,4 @@
-"""The states of the instances of an application's parts, as the runner reports and saves them. Pure."""
+"""The states of an application's parts (the entries of app.toml), as its runner process reports and saves them."""
 
 from __future__ import annotations
 

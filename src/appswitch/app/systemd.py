@@ -1,7 +1,7 @@
-"""Generates the systemd units of an application, for `appswitch app export systemd`. Pure.
+"""Generates the systemd units of an application, for `appswitch app export systemd`. This module does no I/O.
 
 Each unit runs `appswitch app exec`, which reads the file and waits for its part's dependencies on any host. Thus no
-secret from .env is copied into a unit, and a missing host does not delay the boot.
+secret from .env is copied into a unit, and a missing host does not delay the boot. A *part* is one entry of app.toml.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class UnitSettings(NamedTuple):
 
 
 def exported_from(text: str, name: str) -> str | None:
-    """Return the application file that a unit was exported from, or None if the unit is not of the copy `name`."""
+    """Return the file that a unit was exported from, or None if the unit is not of the application `name`."""
     if text.startswith(_header(name)):
         with suppress(ValueError):
             return str(json.loads(text.removeprefix(_header(name)).partition("\n")[0]))
@@ -153,6 +153,5 @@ def _quoted(word: str) -> str:
     if re.fullmatch(r"[ -&(-\[\]-~]+", word):  # printable, without ' and \
         return "'" + word.replace("%", "%%") + "'"
     data = word.replace("%", "%%").encode(errors="surrogateescape")
-    return (
-        '"' + "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\x{byte:02x}" for byte in data) + '"'
-    )
+    escaped = "".join(chr(byte) if 32 <= byte < 127 and byte not in b'"\\' else f"\\x{byte:02x}" for byte in data)
+    return f'"{escaped}"'

@@ -63,13 +63,8 @@ def decode(data: bytes, fds: list[int]) -> Message:
     unclaimed = dict(enumerate(fds))
 
     def decode_fields(kind: Any, document: dict[str, Any]) -> Any:
-        return kind(
-            **{
-                name: _map(item_type, document[name], decode_value)
-                for name, item_type in _fields(kind).items()
-                if name in document
-            }
-        )
+        present = {name: item_type for name, item_type in _fields(kind).items() if name in document}
+        return kind(**{name: _map(item_type, document[name], decode_value) for name, item_type in present.items()})
 
     def decode_value(kind: Any, value: Any) -> Any:
         if kind == Fd:
@@ -87,7 +82,7 @@ def decode(data: bytes, fds: list[int]) -> Message:
         message: Message = decode_fields(_BY_OP[document["op"]], document)
         return message
     except (ValueError, TypeError, KeyError) as error:
-        unclaimed = dict(enumerate(fds))
+        unclaimed = dict(enumerate(fds))  # close them all
         if isinstance(error, InvalidMessage):
             raise
         raise InvalidMessage(f"{type(error).__name__}: {error}") from None

@@ -1,7 +1,7 @@
 """Every message between a switch's supervisor and its keeper (which holds descriptors across restarts) or children.
 
 Workers answer programs' trapped system calls, the relay carries UDP and DNS, the gateway carries outside traffic, and
-the router talks to other hosts. A field named `number` is a program's number unless noted. Stable messages cross
+the router talks to other hosts. A field named `number` is a program's number unless noted. *Stable* messages cross
 versions during an upgrade: the old supervisor talks to the new keeper, and the new supervisor reads what the old
 workers sent last. Keep their `op` and field names, and give new fields a default.
 """
@@ -135,9 +135,9 @@ class AttachProgram(Message, op="attach_program"):
     listener: Fd  # delivers its trapped calls
     diag: Fd  # a sock_diag socket in its network namespace
     acceptors: list[Fd]  # the switch's TCP listeners in that namespace
-    places: list[PublishedSocket]
+    places: list[PublishedSocket]  # its published ports
     ports: list[Fd]  # one listening socket for each of `places`
-    trace: Fd | None
+    trace: Fd | None  # the file for `run --trace`
     runner: Fd | None  # a socket to the process that runs its health command
     container: Container | None
     engine: Fd | None  # a sock_diag socket in the namespace that the container engine made
@@ -238,7 +238,8 @@ class StartRouter(Message, op="start_router"):
     must_join: bool
     starting: bool
     rejoin: bool
-    #: The path of the file that stores the membership.
+    #: The path of the file that stores `membership`. It keeps this name, because a released supervisor may start a
+    #: newer router.
     memory: str
 
 

@@ -166,7 +166,7 @@ def _confine_and_attach(
         addresses=registration["addresses"],
         nameserver=registration["nameserver"],
         resolv_conf=registration["resolv_conf"],
-        aside=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
+        private_dir=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
     )

@@ -32,9 +32,8 @@ def read(path: Path, *buckets: str) -> dict[bytes, bytes]:
 
 def _read_bucket(data: memoryview, page_size: int, names: tuple[str, ...]) -> dict[bytes, bytes]:
     """Read a nested bucket, starting from the meta page with the latest transaction."""
-    magic, version, _, root, _ = max(
-        (_META.unpack_from(data, position) for position in (0, page_size)), key=lambda meta: meta[-1]
-    )
+    meta_pages = (_META.unpack_from(data, position) for position in (0, page_size))
+    magic, version, _, root, _ = max(meta_pages, key=lambda meta: meta[-1])
     if (magic, version) != (_MAGIC, _VERSION):
         raise ValueError("the database has an unknown format")
     page = data[root * page_size :]

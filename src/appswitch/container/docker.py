@@ -1,17 +1,54 @@
-"""Reads what Docker knows about a container from Docker's files. An API inspect would block until it has started."""
+"""Reads what Docker knows about a container and its networks, mostly from Docker's files.
+
+An inspect by the API would block until the container has started.
+"""
 
 from __future__ import annotations
 
+import ipaddress
 import json
+import socket
+from collections.abc import Mapping
+from contextlib import suppress
 from pathlib import Path
+from typing import Any, NamedTuple
 
-from appswitch.container import docker_networks, images, spec
+from appswitch.container import bolt, images, spec
 from appswitch.container.facts import Facts
 from appswitch.container.spec import Document
 from appswitch.model.identity import Refusal
 
 _CONFIG, _HOST_CONFIG = "config.v2.json", "hostconfig.json"
-_PREDEFINED = {"bridge", "host", "none"}
+_PREDEFINED_NETWORKS = {"bridge", "host", "none"}
+SOCKET = "/run/docker.sock"
+#: Seconds. At boot, dockerd listens but does not answer until it has started the containers with a restart policy.
+_API_TIMEOUT = 0.5
+_ENABLE_ICC = "com.docker.network.bridge.enable_icc"
+_READ_ERRORS = (OSError, ValueError, LookupError, TypeError, AttributeError)
+
+
+class DockerNetwork(NamedTuple):
+    """A network as `docker network inspect` describes it. `options` holds the driver's options."""
+
+    id: str
+    name: str
+    driver: str
+    subnets: list[ipaddress.IPv4Network | ipaddress.IPv6Network]
+    internal: bool
+    options: Mapping[str, str]
+
+    @property
+    def routed(self) -> bool:
+        """Whether the network spans more than this host."""
+        return self.driver in ("overlay", "macvlan", "ipvlan")
+
+    @property
+    def isolated(self) -> bool:
+        """Whether its containers may be unable to reach each other. An unknown driver is assumed to isolate them."""
+        if self.driver == "bridge":
+            return self.options.get(_ENABLE_ICC, "true").lower() not in ("1", "t", "true")
+        private = self.options.get("macvlan_mode", self.options.get("ipvlan_flag")) in ("private", "vepa")
+        return private or not self.routed
 
 
 def folder_of(container: str, config: Document) -> Path | None:
@@ -29,7 +66,7 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
     # Networks and published ports belong to the container whose network it joins, if any.
     owner, owner_host_config = _network_owner(folder)
     exposed = owner["Config"].get("ExposedPorts") if owner_host_config.get("PublishAllPorts") else None
-    networks = set(owner["NetworkSettings"].get("Networks") or ())
+    attached = set(owner["NetworkSettings"].get("Networks") or ())
     return Facts(
         container["Name"].lstrip("/"),
         annotations,
@@ -37,12 +74,12 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         _image_labels(folder.parents[1], bundle, container, labels),
         published=[*(owner_host_config.get("PortBindings") or ()), *(exposed or ())],
         expose=_exposures(host_config.get("PortBindings") or {}) if host_config["NetworkMode"] == "none" else (),
-        internal=_is_internal(folder, networks),
+        internal=_is_internal(folder, attached),
         folder=str(folder),
         stop_signal=container["Config"].get("StopSignal") or "",
         host_network=owner_host_config["NetworkMode"] == "host",
         engine="docker",
-        engine_dns=bool(networks - _PREDEFINED),
+        engine_dns=bool(attached - _PREDEFINED_NETWORKS),
     )
 
 
@@ -63,11 +100,9 @@ def _network_owner(folder: Path) -> tuple[Document, Document]:
 
 def _image_labels(data_root: Path, bundle: Path, container: Document, labels: Document) -> Document | None:
     """Return the container's labels that its image has too, or None if the image cannot be read."""
-    classic_store_config = (
-        data_root / "image" / container["Driver"] / "imagedb/content" / container["Image"].replace(":", "/")
-    )
-    if classic_store_config.exists():
-        return images.labels([classic_store_config], labels)
+    image_database = data_root / "image" / container["Driver"] / "imagedb/content"
+    if (config := image_database / container["Image"].replace(":", "/")).exists():  # the classic image store
+        return images.labels([config], labels)
     # The containerd image store. A bundle links to ROOT/PLUGIN/NAMESPACE/ID in containerd's root.
     root = (bundle / "work").resolve().parent.parent.parent
     return images.labels(images.configs_in(root / "io.containerd.content.v1.content/blobs", container["Image"]), labels)
@@ -86,9 +121,49 @@ def _exposures(bindings: Document) -> list[str]:
     return exposures
 
 
-def _is_internal(folder: Path, networks: set[str]) -> bool:
+def _is_internal(folder: Path, attached: set[str]) -> bool:
     """Return whether all these networks, given by name or ID, were created with --internal."""
-    if not networks or networks & _PREDEFINED:
+    if not attached or attached & _PREDEFINED_NETWORKS:
         return False
-    known = docker_networks.read(folder) or ()
-    return {key for each in known if each.internal for key in (each.id, each.id[:12], each.name)} >= networks
+    known = networks(folder) or ()
+    return {key for each in known if each.internal for key in (each.id, each.id[:12], each.name)} >= attached
+
+
+def networks(folder: Path) -> list[DockerNetwork] | None:
+    """Return the networks of the daemon that owns this container folder, by its API or else its database, or None."""
+    with suppress(*_READ_ERRORS):
+        # The socket may be another daemon's. Unlike an inspect, a listing does not wait for the container's lock.
+        if _get(f"/containers/json?all=1&filters=%7B%22id%22:%5B%22{folder.name}%22%5D%7D"):
+            return [_from_api(each) for each in _get("/networks") if not each.get("ConfigOnly")]
+    with suppress(*_READ_ERRORS):
+        values = bolt.read(folder.parents[1] / "network/files/local-kv.db", "libnetwork")
+        # A value begins with a counter of 8 bytes.
+        records = [value[8:] for key, value in values.items() if key.startswith(b"docker/network/v1.0/network/")]
+        return [_from_database(each) for each in map(json.loads, filter(None, records)) if not each.get("configOnly")]
+    return None
+
+
+def _get(path: str) -> Any:
+    """Send a GET request to Docker's API and return the decoded JSON. Raises OSError or ValueError."""
+    with socket.socket(socket.AF_UNIX) as sock:
+        sock.settimeout(_API_TIMEOUT)
+        sock.connect(SOCKET)
+        sock.sendall(f"GET {path} HTTP/1.0\r\nHost: docker\r\n\r\n".encode(), socket.MSG_NOSIGNAL)
+        head, _, body = b"".join(iter(lambda: sock.recv(1 << 16), b"")).partition(b"\r\n\r\n")
+    if head.split()[1] != b"200":
+        raise ValueError(head)
+    return json.loads(body)
+
+
+def _from_api(network: Any) -> DockerNetwork:
+    pools = filter(None, (each.get("Subnet") for each in network["IPAM"].get("Config") or ()))
+    subnets = [ipaddress.ip_network(pool, strict=False) for pool in pools]  # the subnet of --bip may have host bits
+    options = network.get("Options") or {}
+    return DockerNetwork(network["Id"], network["Name"], network["Driver"], subnets, network["Internal"], options)
+
+
+def _from_database(record: Any) -> DockerNetwork:
+    pools = [each for key in ("ipamV4Info", "ipamV6Info") for each in json.loads(record.get(key) or "[]")]
+    subnets = [ipaddress.ip_network(json.loads(each["IPAMData"])["Pool"], strict=False) for each in pools]
+    options = (record.get("generic") or {}).get("com.docker.network.generic") or {}
+    return DockerNetwork(record["id"], record["name"], record["networkType"], subnets, record["internal"], options)

@@ -1,4 +1,4 @@
-"""Adds our runtime to an engine's settings file, or removes it, and preserves the rest of the file. Pure."""
+"""Adds our runtime to an engine's settings file, or removes it, and preserves the rest of the file."""
 
 from __future__ import annotations
 
@@ -110,7 +110,8 @@ def _edit_containerd(text: str, runtime: str | None) -> str:
 
 def _insert_block(before: str, lines: list[str], after: str = "") -> str:
     """Insert the lines as a marked block between two texts. Raises ValueError if the result is not valid TOML."""
-    text = before + "\n" * (before[-1:] not in ("", "\n")) + "\n".join([_BEGIN, *lines, _END, after])
+    separator = "\n" if before and not before.endswith("\n") else ""
+    text = before + separator + "\n".join([_BEGIN, *lines, _END, after])
     check_limits(text)
     tomllib.loads(text)
     return text

@@ -1,4 +1,4 @@
-"""The engine-independent description of a container. `engines` collects it, and `options` derives options from it."""
+"""Describes a container alike for every engine (Docker, Podman, containerd). `engines` fills it in for `options`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Builds a container's /etc/hosts and /etc/resolv.conf from the engine's versions, when those are replaced. Pure."""
+"""Builds a container's /etc/hosts and /etc/resolv.conf from those that its engine (Docker, Podman) has written."""
 
 from __future__ import annotations
 
@@ -21,9 +21,8 @@ def resolver_file(engine_file: bytes, nameserver: str, domain: str) -> bytes:
 def engine_address(hosts: bytes, hostname: str) -> str:
     """Return the container's address according to the engine's hosts file, or "" if it has none."""
     lines = map(str.split, reversed(hosts.decode(errors="replace").splitlines()))
-    return next(
-        (fields[0] for fields in lines if hostname in fields[1:] and not fields[0].startswith(("127.", "::"))), ""
-    )
+    addresses = (fields[0] for fields in lines if hostname in fields[1:])
+    return next((address for address in addresses if not address.startswith(("127.", "::"))), "")
 
 
 def hosts_file(engine_file: bytes, hostname: str, address: str, virtual_ips: Mapping[str, str]) -> bytes:

@@ -24,12 +24,8 @@ def labels(configs: Iterable[Path], container_values: Mapping[str, str]) -> dict
         images = [_load_json(path) for path in configs]
     except (OSError, ValueError, RecursionError):
         return None
-    label_objects = (
-        each
-        for image in images
-        for config in _field_values(image, "config")
-        for each in _field_values(config, "labels")
-    )
+    sections = (section for image in images for section in _field_values(image, "config"))
+    label_objects = (each for section in sections for each in _field_values(section, "labels"))
     return _shared_pairs(label_objects, container_values) if images else None
 
 
@@ -48,9 +44,8 @@ def configs_in(blobs: Path, digest: str) -> Iterator[Path]:
         yield from (_blob_path(blobs, each) for each in _field_values(config, "digest", str))
     for manifest in (each for entries in _field_values(document, "manifests", list) for each in entries):
         for each in _field_values(manifest, "digest", str):
-            if _blob_path(blobs, each).exists() or _field_values(
-                manifest, "data", str
-            ):  # an embedded manifest needs no blob
+            is_embedded = _field_values(manifest, "data", str)  # such a manifest needs no blob
+            if _blob_path(blobs, each).exists() or is_embedded:
                 yield from configs_in(blobs, each)
 
 

@@ -70,17 +70,15 @@ def confine(sock: socket.socket, capabilities: list[int], runtime: socket.socket
     use_landlock = not features.left_out(features.LANDLOCK) and landlock.abi() >= landlock.NETWORK_ABI
     poll = select.poll()
     poll.register(sock, select.POLLIN)
-    poll.register(runtime, 0)
+    poll.register(runtime, 0)  # reports only a hang-up
+    request = _CONFINE_REQUEST.pack(*capabilities, profile.MARK, use_landlock, len(bpf_filter) // 8)
     try:
-        sock.send(
-            _CONFINE_REQUEST.pack(*capabilities, profile.MARK, use_landlock, len(bpf_filter) // 8) + bpf_filter,
-            socket.MSG_NOSIGNAL,
-        )
+        sock.send(request + bpf_filter, socket.MSG_NOSIGNAL)
         poll.poll(_START_TIMEOUT_MS)
         reply, ancillary, _, _ = sock.recvmsg(256, socket.CMSG_SPACE(_CREDENTIALS.size), socket.MSG_DONTWAIT)
     except (BlockingIOError, ConnectionError):
         reply = b""
-    if not reply.isdigit():
+    if not reply.isdigit():  # the reply is the listener's descriptor number, or an error message
         problem = reply.decode(errors="replace").strip() or f"{NAME} has exited, or does not answer"
         raise Refusal(f"{problem}: see the container's limits and security options, or run it with runc")
     pid, _, _ = _CREDENTIALS.unpack(ancillary[0][2])

@@ -1,4 +1,4 @@
-"""Installs the runtime's executables and settings in a folder from which an engine can safely run them as root."""
+"""Installs our runc wrapper and its settings in a folder from which a container engine can safely run it as root."""
 
 from __future__ import annotations
 
@@ -73,7 +73,5 @@ def runc_of(folder: Path) -> str:
 
 
 def _read_settings(folder: Path) -> list[str]:
-    """Return the lines of the settings: control socket, runc, timeout, naming. native/container/runc.c reads them
-    too.
-    """
+    """Return the lines of the settings, which native/container/runc.c reads too: socket, runc, timeout and naming."""
     return os.fsdecode((folder / "settings").read_bytes()).splitlines()

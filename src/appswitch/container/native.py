@@ -1,4 +1,7 @@
-"""Decides which containers run natively, under plain runc without AppSwitch, and which warning the user gets. Pure."""
+"""Decides which containers run natively, under plain runc without AppSwitch, and which warning the user gets.
+
+A *plain* container has no appswitch.* label. With `engine_first`, it uses its engine's DNS and addresses.
+"""
 
 from __future__ import annotations
 
@@ -54,7 +57,7 @@ def decide(options: ContainerOptions, config: Document, *, on_host: bool, firewa
     else:
         return Mode()
     if options.plain and options.engine_first:
-        return Mode(True, True, _NATIVE_WARNING.format(cause=cause))
+        return Mode(native=True, firewalled=True, warning=_NATIVE_WARNING.format(cause=cause))
     return Mode(warning=_RULES_IGNORED_WARNING.format(cause=cause))
 
 

@@ -1,7 +1,7 @@
 """Inspects and sets up the two network namespaces of a container.
 
-The engine creates one, the sandbox, where traffic from outside arrives. The container's program runs in a second one.
-The switch refers to the sandbox by `engine_fd`, a socket that was opened in it.
+Its engine (Docker, Podman, containerd) creates one, the *sandbox*, where traffic from outside arrives. The container's
+program runs in a second one. The switch refers to the sandbox by `engine_fd`, a socket that was opened in it.
 """
 
 from __future__ import annotations
@@ -9,18 +9,25 @@ from __future__ import annotations
 import fcntl
 import os
 import socket
+import struct
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from pathlib import Path
 
 from appswitch.launch import confine, namespace_setup
-from appswitch.linux import addresses, other_namespace, ports, routes, sock_diag
+from appswitch.linux import addresses, netlink, other_namespace, ports, routes, sock_diag
+from appswitch.linux import netlink_frames as frames
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.containers.container import Attachment
 
 _SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ipv6", "/proc/sys/net/unix")
+#: The loopback alias that marks a namespace as firewalled. Unlike a file, it lasts exactly as long as the namespace.
+_MARKER_ALIAS = b"appswitch: native"
+_RTM_NEWLINK, _RTM_GETLINK, _IFLA_IFALIAS = 16, 18, 20
+_LOOPBACK_IFINFOMSG = struct.pack("=BxHiII", 0, 0, 1, 0, 0)
+_NETLINK_NETFILTER, _NFT_GETRULE = 12, 10 << 8 | 7
 
 
 def socket_in_namespace(pid: int) -> int:
@@ -44,9 +51,8 @@ def attachments(engine_fd: int) -> list[Attachment]:
     """Return the addresses in the socket's namespace, without information on their networks. Raises OSError."""
     with other_namespace.of_socket(engine_fd):
         assigned = addresses.assigned(tentative=True)
-    return [
-        Attachment(each.address, each.prefix) for each in assigned if each.interface != "lo" and not each.link_local
-    ]
+    usable = (each for each in assigned if each.interface != "lo" and not each.link_local)
+    return [Attachment(each.address, each.prefix) for each in usable]
 
 
 def gateway(engine_fd: int) -> str:
@@ -73,11 +79,12 @@ def hostname_of(pid: int) -> str:
 
 def has_default_route(pid: int) -> bool:
     """Return whether the process's network namespace has a default route."""
-    if any(line.split()[7] == "0" * 8 for line in Path(f"/proc/{pid}/net/route").read_text().splitlines()):
+    ipv4_routes = map(str.split, Path(f"/proc/{pid}/net/route").read_text().splitlines())
+    if any(fields[7] == "00000000" for fields in ipv4_routes):  # the netmask
         return True
     ipv6_table = Path(f"/proc/{pid}/net/ipv6_route")
-    routes = map(str.split, ipv6_table.read_text().splitlines() if ipv6_table.exists() else ())
-    return any(fields[1] == "00" and fields[-1] != "lo" for fields in routes)
+    ipv6_routes = map(str.split, ipv6_table.read_text().splitlines() if ipv6_table.exists() else ())
+    return any(fields[1] == "00" and fields[-1] != "lo" for fields in ipv6_routes)  # the prefix length and the device
 
 
 def set_up(
@@ -100,7 +107,7 @@ def set_up(
                     Path("/proc/sys", name.replace(".", "/")).write_text(value)
         program_namespace = namespace_setup.populate(plan)
         Path(ports.FIRST_UNPRIVILEGED).write_bytes(inherited[ports.FIRST_UNPRIVILEGED])
-        return confine.handover(listener, program_namespace, [sock_diag.open_socket().detach() for _ in range(3)])
+        return confine.handover(listener, program_namespace, confine.diag_sockets())
 
 
 def _read_sysctls() -> dict[str, bytes]:
@@ -115,3 +122,35 @@ def _read_sysctls() -> dict[str, bytes]:
                 finally:
                     os.close(fd)
     return values
+
+
+def mark_firewalled(pid: int) -> None:
+    """Mark this process's namespace as one in which a container may set rules at any time. Raises OSError."""
+    with other_namespace.of_process(pid), netlink.RouteSocket() as route:
+        route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
+
+
+def has_firewall(path: str, *, by_rules: bool) -> bool:
+    """Return whether the namespace at `path` is marked or, with `by_rules`, has any firewall rule. Raises OSError.
+
+    The switch's connections would bypass those rules, so its containers may be left to runc. `by_rules` detects a
+    service mesh, for example. It does not suit Docker, which adds rules of its own.
+    """
+    with other_namespace.of_file(path):
+        [link] = netlink.query(_RTM_GETLINK, frames.REQUEST, _LOOPBACK_IFINFOMSG)
+        alias = frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0")
+        return alias == _MARKER_ALIAS or (by_rules and (_has_nftables() or _has_legacy_tables()))
+
+
+def _has_nftables() -> bool:
+    try:
+        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as sock:
+            sock.send(frames.pack(_NFT_GETRULE, frames.DUMP, bytes(4), 1))
+            return any(kind not in (frames.DONE, frames.ERROR) for kind, _, _ in frames.messages(sock.recv(1 << 16)))
+    except OSError:  # a kernel without nftables
+        return False
+
+
+def _has_legacy_tables() -> bool:
+    paths = (Path("/proc/thread-self/net", name) for name in ("ip_tables_names", "ip6_tables_names"))
+    return any(path.exists() and path.read_bytes() for path in paths)

@@ -1,4 +1,4 @@
-"""Derives a container's name, tags and options from its appswitch.* labels and annotations. Pure.
+"""Derives a container's name, tags and options from its appswitch.* labels and annotations. This module does no I/O.
 
 Only the user who runs the container may set them. Values that come from the image are refused.
 """
@@ -35,7 +35,9 @@ class ContainerOptions(NamedTuple):
     """What the user has chosen for a container. It is stored by position in the bundle, so do not reorder the fields.
 
     `request` is the registration request, as `appswitch run` builds it. `name_given` says that appswitch.name is set,
-    and `plain` that no appswitch.* key is. The fields that `Container` has too are explained there.
+    and `plain` that no appswitch.* key is. `owner` is its pod or Compose project. `ports` are those open at the address
+    that its engine gave it, or None for all. With `engine_first`, it uses the engine's DNS and addresses. `alias` is
+    its name without the project. `Container` explains these further, and `group_ports`.
     """
 
     request: dict[str, Any]
@@ -52,10 +54,8 @@ class ContainerOptions(NamedTuple):
 
     def is_stop_signal(self, signal_name: str) -> bool:
         """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
-        return self.owner.startswith(POD) or _signal_number(signal_name) in (
-            _signal_number("TERM"),
-            _signal_number(self.stop_signal),
-        )
+        stop_signals = _signal_number("TERM"), _signal_number(self.stop_signal)
+        return self.owner.startswith(POD) or _signal_number(signal_name) in stop_signals
 
 
 def _signal_number(text: str) -> str:

@@ -1,6 +1,8 @@
-"""Fits a new container among the running ones: resolves name conflicts, and shares a sandbox's address. Pure.
+"""Fits a new container among the running ones: resolves name conflicts, and shares a pod's address.
 
-A sandbox is the network namespace that the engine made. Containers in the same one, as in a pod, are siblings.
+A *sandbox* is the network namespace that the engine (Docker, Podman, containerd) made. Containers in the same one, as
+in a pod, are *siblings*. A *plain* container has no appswitch.* label. A container is `private` if its loopback is
+its sandbox's own, and `exclusive` if its virtual IP is too. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -42,7 +44,7 @@ def place(options: ContainerOptions, base: Container, running: Running) -> Place
         alias=options.alias,
         group_ports=options.group_ports,
     )
-    siblings = [pair for pair in running if pair[1].sandbox == base.sandbox]
+    siblings = [(identity, other) for identity, other in running if other.sandbox == base.sandbox]
     if siblings:
         identity, sibling = siblings[0]
         if ip is not None and check_address(ip) != identity.vip:

@@ -117,17 +117,14 @@ def _published_ports(config: Document) -> Iterator[str]:
 
 def networks() -> list[PodmanNetwork]:
     """Return the networks that are configured for either backend, Netavark or CNI. See podman-network(1)."""
-    configured = [
-        PodmanNetwork(DEFAULT_NETWORK, bridge) for bridge in ("podman0", "cni-podman0")
-    ]  # the default needs no file
+    configured = [PodmanNetwork(DEFAULT_NETWORK, bridge) for bridge in ("podman0", "cni-podman0")]  # it needs no file
     for path in (*_CNI.glob("*.conflist"), *_NETAVARK.glob("*.json")):
         with suppress(OSError, ValueError, LookupError, TypeError):
             file = json.loads(path.read_bytes())
             if path.suffix == ".json":
-                configured.append(
-                    PodmanNetwork(file["name"], file["network_interface"], file["internal"], file["dns_enabled"])
-                )
+                network = PodmanNetwork(file["name"], file["network_interface"], file["internal"], file["dns_enabled"])
             else:
                 bridge, dns = file["plugins"][0], any(plugin["type"] == "dnsname" for plugin in file["plugins"])
-                configured.append(PodmanNetwork(file["name"], bridge["bridge"], not bridge.get("isGateway"), dns))
+                network = PodmanNetwork(file["name"], bridge["bridge"], not bridge.get("isGateway"), dns)
+            configured.append(network)
     return configured

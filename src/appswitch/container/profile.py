@@ -1,6 +1,6 @@
-"""Lets `appswitch-init` make four system calls that a container's seccomp profile may forbid. Pure.
+"""Lets `appswitch-init`, our helper that runs first in a container, make four calls that seccomp may forbid.
 
-The container's program must not gain those calls. The profile therefore allows them only with MARK as their sixth
+The container's program must not gain those calls. Its seccomp profile thus allows them only with MARK as their sixth
 argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all four with MARK.
 """
 
@@ -27,10 +27,8 @@ def allow_marked_calls(profile: dict[str, Any]) -> dict[str, Any]:
     rules, default = profile.get("syscalls") or [], profile["defaultAction"]
     for name in _CALLS:
         # In libseccomp, the first unconditional rule overrides all others. runc skips rules with the default action.
-        unconditional = (
-            rule for rule in rules if name in rule["names"] and not rule.get("args") and rule["action"] != default
-        )
-        first = next(unconditional, None)
+        unconditional = (rule for rule in rules if name in rule["names"] and not rule.get("args"))
+        first = next((rule for rule in unconditional if rule["action"] != default), None)
         if first is not None:
             if first["action"] == _ALLOW:
                 continue
@@ -51,9 +49,9 @@ def deny_marked_calls() -> bytes:
     asm = FilterAssembler()
     asm.load_nr()
     for number in _CALLS.values():
-        asm.jump_equal(number, yes="opened")
-    asm.jump_at_least(0, yes="rest")
-    asm.label("opened")
+        asm.jump_equal(number, yes="check-mark")
+    asm.jump_at_least(0, yes="rest")  # always
+    asm.label("check-mark")
     asm.load_arg(_MARK_ARGUMENT)
     asm.jump_equal(MARK, yes=0, no=1)
     asm.fail(errno.EPERM)

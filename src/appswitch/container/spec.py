@@ -1,4 +1,4 @@
-"""Modifies a container's OCI configuration (config.json), so that `appswitch-init` runs before its program. Pure."""
+"""Modifies a container's OCI configuration (config.json), so that our helper `appswitch-init` runs in it first."""
 
 from __future__ import annotations
 
@@ -35,10 +35,9 @@ def network_path(config: Document) -> str | None:
 
 def with_network(config: Document, path: str) -> Document:
     """Return the configuration with another network namespace to join."""
-    namespaces = [
-        item | {"path": path} if item["type"] == "network" else item for item in config["linux"]["namespaces"]
-    ]
-    return config | {"linux": config["linux"] | {"namespaces": namespaces}}
+    linux = config["linux"]
+    namespaces = [item | {"path": path} if item["type"] == "network" else item for item in linux["namespaces"]]
+    return config | {"linux": linux | {"namespaces": namespaces}}
 
 
 def for_runc(config: Document, first_fd: int, files: list[Document]) -> Document:
@@ -63,16 +62,14 @@ def _check_lending(config: Document) -> None:
 
 
 def with_init(process: Document, first_fd: int) -> Document:
-    """Return the process wrapped in `appswitch-init`. `first_fd` is the number of the first of `init.descriptors`."""
+    """Return the process wrapped in `appswitch-init`. Its executable is the third descriptor from `first_fd`."""
     sets = process.get("capabilities") or {}
     # Add them to all sets, because only ambient capabilities survive execve(2) for users other than root.
     lent = sorted({*_LENT_CAPABILITIES, *(name for kind in _CAPABILITY_SETS for name in sets.get(kind) or [])})
+    environment = process.get("env") or []
     return process | {
         "args": [f"/proc/self/fd/{first_fd + 2}", str(first_fd), *process["args"]],
-        "env": [
-            _HIDDEN_PREFIX + entry if entry.startswith(_PREFIXES_TO_HIDE) else entry
-            for entry in process.get("env") or []
-        ],
+        "env": [_HIDDEN_PREFIX + entry if entry.startswith(_PREFIXES_TO_HIDE) else entry for entry in environment],
         "capabilities": dict.fromkeys(_CAPABILITY_SETS, lent),
     }
 

@@ -1,4 +1,4 @@
-"""The kernel generator (docs/kernel-generator.md): BPF hooks answer a program's connect() from maps, without a trap.
+"""Implements `--generator kernel` (docs/kernel-generator.md): BPF hooks answer a program's connect() from maps.
 
 `hooks.py` loads the programs of native/bpf/, and `layout.py` has the maps' formats. The `compiler.py` process keeps the
 maps current: `clients.py` and `routes.py` write each program's routes, `directory.py` lists the listeners that the

@@ -13,7 +13,6 @@ import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
 from functools import cache
-from typing import Any
 
 from appswitch.kernel import layout, routes
 from appswitch.kernel.directory import Backend, Instance
@@ -39,12 +38,12 @@ log = logging.getLogger("appswitch.compiler")
 
 @dataclass(slots=True)
 class HookedProgram:
-    """A program and its route map. A change of `inputs` invalidates all routes. `written` mirrors the map."""
+    """A program and its route map. A change of `inputs` invalidates all routes. `written` mirrors the map, by IP."""
 
     number: int
     identity: Identity
     egress: str = ""
-    #: If so, the command's `curl localhost` must reach this instance and no other.
+    #: A health command's `curl localhost` must reach this instance and no other.
     has_health_command: bool = False
     inputs: object = None
     map: BpfMap | None = None
@@ -62,6 +61,7 @@ class RouteMaps:
         self._host_networks: list[routes.Span] = []
         self.by_number: dict[int, HookedProgram] = {}
         self._installed = {U32.unpack(key)[0] for key in hooks.programs.keys()}  # noqa: SIM118
+        #: A number for each virtual IP that changes whenever its rows in the table do.
         self._generations: dict[bytes, int] = {}
         self._vips: dict[Instance, bytes] = {}
         self._backends: Mapping[Instance, Backend] = {}
@@ -77,13 +77,13 @@ class RouteMaps:
         """Update all route maps. `moved` lists the instances whose entry in `backends` changed since the last call."""
         self._backends = backends
         self._sync_programs()
-        # An address's generation changes whenever its rows do. A program that lost its IP still reaches itself.
+        # The clients' own IPs are always included, because a program that lost its IP still reaches itself.
         client_vips = [client.identity.vip for client in self.by_number.values()]
         before, self._generations = self._generations, self._table.address_generations(client_vips)
         changed = {vip for vip, _ in before.items() ^ self._generations.items()}
         changed |= {self._vips.pop(instance) for instance in moved if instance in self._vips}
         access, instances = self._table.policy.access(), cache(self._instances)
-        for number, client in self.by_number.items():
+        for client in self.by_number.values():
             inputs = access, client.identity, client.egress, self._host_networks
             try:
                 if client.map is not None and inputs == client.inputs:
@@ -91,27 +91,27 @@ class RouteMaps:
                         self._write(client, client.map, vip, self._routes(client, vip, instances(vip)))
                 elif changed or inputs != client.inputs:
                     client.inputs = inputs
-                    self._replace(number, client, instances)
+                    self._replace(client, instances)
             except OSError as error:
-                self._remove_map(number, client)
+                self._remove_map(client.number, client)
                 if not client.overflowed:
                     log.error("all connects of %s fail: its routes do not fit (%s)", client.identity.label, error)
                 client.overflowed = True
         self._vips = {instance: vip for instance, vip in self._vips.items() if vip in self._generations}
 
     def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
-        decision, _ = self._decisions.connect(
-            Caller(client.identity, client.egress), destination, port, is_live=self._is_live
-        )
+        caller = Caller(client.identity, client.egress)
+        decision, _ = self._decisions.connect(caller, destination, port, is_live=self._is_live)
         assert not isinstance(decision, Translate)  # only pods have ClusterIPs
         return decision
 
     def _is_live(self, row: Service) -> bool:
-        """Return False for a row whose listener has closed. The worker learns that from us, so the row may remain."""
+        """Return False for a row whose listener has closed. The row is removed only after we have reported that."""
         return row.remote or row.transport != KERNEL_LISTENER or ("", row.instance) in self._backends
 
     def _sync_programs(self) -> None:
-        records = {number: record for number, record in self._table.programs().items() if _uses_hooks(record)}
+        programs = self._table.programs().items()
+        records = {number: record for number, record in programs if record["options"].get("generator") == "kernel"}
         for number in (self._installed | self.by_number.keys()) - records.keys():
             self._remove_map(number, self.by_number.pop(number, None))
         for number, record in records.items():
@@ -157,7 +157,7 @@ class RouteMaps:
         if wanted:
             client.written[vip] = wanted
 
-    def _replace(self, number: int, client: HookedProgram, instances: Callable[[bytes], list[Service]]) -> None:
+    def _replace(self, client: HookedProgram, instances: Callable[[bytes], list[Service]]) -> None:
         """Build a complete new route map for the program, and swap it in."""
         new_map = BpfMap.create("as_routes", layout.ROUTES)
         if client.map is not None:
@@ -167,11 +167,11 @@ class RouteMaps:
         others = routes.for_other_addresses(
             client.identity, access, self._virtual, self._host_networks, egress=client.egress
         )
-        self._write(client, new_map, b"", others)
+        self._write(client, new_map, b"", others)  # these routes belong to no virtual IP
         for vip in self._generations:
             self._write(client, new_map, vip, self._routes(client, vip, instances(vip)))
-        self._hooks.programs.put(U32.pack(number), U32.pack(new_map.fd))
-        self._installed.add(number)
+        self._hooks.programs.put(U32.pack(client.number), U32.pack(new_map.fd))
+        self._installed.add(client.number)
         client.overflowed = False
 
     def _remove_map(self, number: int, client: HookedProgram | None) -> None:
@@ -181,10 +181,6 @@ class RouteMaps:
         if client is not None and client.map is not None:
             os.close(client.map.fd)
             client.map, client.written = None, {}
-
-
-def _uses_hooks(record: Mapping[str, Any]) -> bool:
-    return bool(record["options"].get("generator") == "kernel")
 
 
 def _span(network: ipaddress.IPv4Network) -> routes.Span:

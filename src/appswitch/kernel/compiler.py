@@ -149,10 +149,13 @@ class Compiler:
         changes.wake(self._table.directory, compiled.DONE)
         now = time.monotonic()
         self._not_before = now + time.process_time() - cpu_at_start
-        while self._requests and (self._requests[0][1] <= now or not self._probes.has_untried):
-            self._send(messages.Compiled(self._requests.pop(0)[0]))
-        if self._requests:
-            self._timer.start(self._requests[0][1] - now)
+        while self._requests:
+            request, deadline = self._requests[0]
+            if deadline > now and self._probes.has_untried:
+                self._timer.start(deadline - now)
+                return
+            del self._requests[0]
+            self._send(messages.Compiled(request))
 
     def _tick(self) -> None:
         self._loop.call_later(_RENEW_INTERVAL, self._tick)
@@ -175,9 +178,8 @@ class Compiler:
         secrets = () if self._table.policy.owners() else self._node.keys[: layout.MAX_KEYS]
         keys = [hmac.digest(key, b"tcp option\1", "sha256")[:16] for key in secrets]
         tunnel_octet = tunnel.FIRST_OCTET if self._table.trust.authority() else 0
-        self._hooks.settings.put(
-            bytes(4), layout.SETTINGS.pack(int(until * 1e9), len(keys), tunnel_octet, b"".join(keys))
-        )
+        settings = layout.SETTINGS.pack(int(until * 1e9), len(keys), tunnel_octet, b"".join(keys))
+        self._hooks.settings.put(layout.U32.pack(0), settings)
         self._progress = self._progress._replace(valid_until=until)
         with suppress(OSError):  # the disk is full
             compiled.write(self._table.directory, self._progress)

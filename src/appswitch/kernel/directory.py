@@ -1,8 +1,9 @@
-"""Tracks the backends: listeners to which our BPF programs (hooks) can redirect a connect(), without a worker.
+"""Tracks the backends: listeners to which our BPF programs (hooks) can redirect a connect(), with no trap.
 
 They are this host's listeners with a gate (a BPF admission filter), and those of hosts whose network path preserves our
 TCP option. Each host lists its gates in cluster records: `[port, id]` under the instance's number, and its probe port
-under "". While the policy has owners, no direct path crosses hosts, because the option does not identify the caller.
+under "". If the policy reserves names for their owners, no direct path crosses hosts, because the option does not
+identify the caller. A connection without a direct path is made by a worker process, which is called the *fallback*.
 """
 
 from __future__ import annotations
@@ -49,9 +50,8 @@ class BackendDirectory:
         gates = self._hooks.gates().items()
         local = {gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE}
         crosses_hosts = not self._table.policy.owners()
-        current = {("", instance): backend for instance, backend in local.items()} | self._remote_backends(
-            crosses_hosts
-        )
+        current = {("", instance): backend for instance, backend in local.items()}
+        current |= self._remote_backends(crosses_hosts)
         for instance, backend in list(current.items()):
             if self._written.get(backend.id) != backend:
                 try:
@@ -61,9 +61,10 @@ class BackendDirectory:
                     del current[instance]
         with suppress(OSError):  # the table is full, so other hosts use the fallback
             self._publish(local if crosses_hosts else {}, node)
-        before, self.backends = self.backends, current
-        ids = ({instance: backend.id for instance, backend in backends.items()} for backends in (before, current))
-        return {instance for instance, _ in next(ids).items() ^ next(ids).items()}
+        old_ids = {(instance, backend.id) for instance, backend in self.backends.items()}
+        new_ids = {(instance, backend.id) for instance, backend in current.items()}
+        self.backends = current
+        return {instance for instance, _ in old_ids ^ new_ids}
 
     def remove_unused(self) -> None:
         """Delete former backends from the map. Call this once no route refers to them."""
@@ -95,11 +96,7 @@ class BackendDirectory:
     def _publish(self, own: dict[int, Backend], node: LocalNode) -> None:
         """Make this host's gate records match its backends."""
         low, high = node.port_range or (0, 1 << 16)  # a listener opened before joining may be outside the range
-        wanted = {
-            str(instance): [backend.port, backend.id]
-            for instance, backend in own.items()
-            if low <= backend.port <= high
-        }
+        wanted = {str(instance): [each.port, each.id] for instance, each in own.items() if low <= each.port <= high}
         wanted = wanted | {_PROBE_KEY: list(self._probes.own)} if wanted and self._probes.own else {}
         records = self._table.records
         current = {key: value for host, key, value in records.of_kind(GATES) if not host}

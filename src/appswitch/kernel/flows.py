@@ -1,7 +1,8 @@
-"""Reads the connects that the BPF hooks have counted, and records them for `appswitch flows` and `denials`.
+"""Records the connects of `--generator kernel` programs for `appswitch flows` and `appswitch denials`.
 
-A `gate_id` is the `Backend.id` of the service instance that the hook chose, or 0 if it chose none. A `Leave` is the
-decision to connect outside the virtual network.
+BPF programs (the *hooks*) answer those connects, and count them in a map by program, destination, chosen listener and
+errno. A `Flow` is the record of one such entry. The map does not say which policy rule applied, so the route is decided
+again here: `Reach` (an instance of a service), `Leave` (to an outside address), `Deny` (by policy) or `Refuse`.
 """
 
 from __future__ import annotations
@@ -23,12 +24,15 @@ from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
+#: A packed destination address and its port.
+_Target = tuple[bytes, int]
+#: These are shown in place of a policy rule.
 _EARLIER_POLICY = "the policy of a moment ago"
 _NO_ROUTES = "the program's routes do not fit into the kernel's map"
 
 
 class FlowReader:
-    """Turns the hooks' counts into flows. They report only an errno, so routing is repeated here to find the rule."""
+    """Turns the hooks' counts into flows. `count` adds to the switch's counter with a given name."""
 
     def __init__(self, table: Table, hooks: Hooks, route_maps: RouteMaps, count: Callable[..., object]) -> None:
         self._table, self._hooks, self._route_maps, self._count = table, hooks, route_maps, count
@@ -40,58 +44,53 @@ class FlowReader:
         by_id = {backend.id: instance for instance, backend in backends.items()} if keys else {}
         failed = set()
         for key in keys:
-            destination, gate_id, number, port, error = layout.FLOW.unpack(key)
+            # `backend_id` identifies the listener that the hook chose, and is 0 if it chose none.
+            destination, backend_id, program, port, error = layout.FLOW.unpack(key)
             (count,) = layout.U64.unpack(self._hooks.flows.take(key) or bytes(8))
-            if (client := self._route_maps.by_number.get(number)) is not None:
-                flow = self._flow(client, number, (destination, port), error, gate_id, by_id.get(gate_id))
-                self._outcomes.add_many(flow, count)
-                if counter := _counter(flow):
-                    self._count(counter, count - (counter == "denied"))  # recording the denial has already counted one
-            if error and gate_id in by_id:
-                failed.add(backends[by_id[gate_id]].address)
+            instance, target = by_id.get(backend_id), (destination, port)
+            if (client := self._route_maps.by_number.get(program)) is not None:
+                self._record(self._flow(client, target, error, instance, chose_listener=bool(backend_id)), count)
+            if error and instance is not None:
+                failed.add(backends[instance].address)
         return failed
 
+    def _record(self, flow: Flow, count: int) -> None:
+        self._outcomes.add_many(flow, count)
+        if flow.verdict == flows.DENIED:
+            self._count("denied", count - 1)  # `Outcomes.denied` has already counted one
+        elif flow.verdict == flows.REFUSED:
+            self._count("refused", count)
+        elif flow.verdict in flows.PASSED and flow.transport:
+            self._count(flow.transport, count)
+
     def _flow(
-        self,
-        client: HookedProgram,
-        number: int,
-        target: tuple[bytes, int],
-        error: int,
-        gate_id: int,
-        instance: Instance | None,
+        self, client: HookedProgram, target: _Target, error: int, instance: Instance | None, *, chose_listener: bool
     ) -> Flow:
-        """Return one map entry's flow, and record any denial or audit."""
-        identity, (destination, port), table = client.identity, target, self._table
-        vip = vip_and_destination(identity, destination)[0]
-        flow = Flow(identity.label, number, next(iter(table.names_of(vip) or ()), None), unpack(destination), port, TCP)
+        """Return one map entry's flow, and record any denial or audit. `instance` is the chosen one, if still known."""
+        identity, program, (destination, port) = client.identity, client.number, target
+        vip, _ = vip_and_destination(identity, destination)
+        name = next(iter(self._table.names_of(vip) or ()), None)
+        flow = Flow(identity.label, program, name, unpack(destination), port, TCP)
         decision = self._route_maps.decide(client, destination, port)
-        if error == errno.ENOBUFS:
+        if error == errno.ENOBUFS:  # the hook found no route map
             return flow.ended(error)._replace(rule=_NO_ROUTES)
-        if gate_id:
+        if chose_listener:
             if isinstance(decision, Reach):
-                self._outcomes.audit_decision(decision, number, target)
-            for row in decision.instances if isinstance(decision, Reach) else ():
-                if (row.host, row.instance) == instance:
-                    assert isinstance(decision, Reach)
-                    return flows.reached(number, decision, row, flows.KERNEL).ended(error)
+                self._outcomes.audit_decision(decision, program, target)
+                for row in decision.instances:
+                    if (row.host, row.instance) == instance:
+                        return flows.reached(program, decision, row, flows.KERNEL).ended(error)
             return flow._replace(transport=flows.KERNEL).ended(error)  # its server has already exited
-        if error == errno.EACCES:
+        if error == errno.EACCES:  # the hook denied it, even if the current policy would not
             service = OUTSIDE if isinstance(decision, Leave) else flow.service or flow.destination
             denial = decision if isinstance(decision, Deny) else Deny(_EARLIER_POLICY, service)
-            self._outcomes.denied(identity, denial.service, target, denial.rule, program=number)
+            self._outcomes.denied(identity, denial.service, target, denial.rule, program=program)
             return flow.decided(denial)
         if isinstance(decision, Leave):
-            self._outcomes.audit_decision(decision, number, target)
+            self._outcomes.audit_decision(decision, program, target)
             return flow.decided(decision).ended(error)
         if isinstance(decision, Refuse) and error:
             return flow.decided(decision)
-        # The table has changed since the hook decided.
+        # The table has changed since the hook decided, so only the errno tells whether it refused or let it outside.
         is_refusal = error in (errno.ECONNREFUSED, errno.EHOSTUNREACH)
         return flow.refused() if is_refusal else flow._replace(transport="egress").ended(error)
-
-
-def _counter(flow: Flow) -> str | None:
-    """Return the name of the counter that this flow increments, if any."""
-    if flow.verdict in flows.PASSED:
-        return flow.transport
-    return {flows.DENIED: "denied", flows.REFUSED: "refused"}.get(flow.verdict)

@@ -58,6 +58,7 @@ def load() -> list[int]:
             on_failure.callback(os.close, fd)
             return fd
 
+        # "programs" is a map of maps, which needs a template of its inner maps.
         routes = BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd
         try:
             maps = {
@@ -82,12 +83,13 @@ class Hooks:
         self.fds = fds
         maps = {name: BpfMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, fds, strict=False)}
         self.settings, self.programs, self.backends = maps["settings"], maps["programs"], maps["backends"]
+        # `ends` has each socket's SocketState. `bell` is the ring buffer that wakes the process that writes the maps.
         self.ends, self.arrivals, self.flows, self.bell = maps["ends"], maps["arrivals"], maps["flows"], maps["bell"]
         self._identities, self._gates = maps["identities"], maps["gates"]
         self._program_fds = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:
-        """Hook a program's cgroup. `fallback`, a new socket from it, will listen for connects that need a worker."""
+        """Hook a program's cgroup. `fallback`, a new socket from it, will get the connects that BPF cannot decide."""
         for name, (_, attach_type) in _PROGRAMS.items():
             if name != "gate":
                 loader.attach(self._program_fds[name], cgroup, attach_type, loader.ALLOW_MULTI)

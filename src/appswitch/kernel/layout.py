@@ -1,6 +1,8 @@
-"""The binary formats of the kernel generator's BPF maps. native/bpf/shared.h has the same structs, and explains them.
+"""The binary formats of the BPF maps of `--generator kernel`. native/bpf/shared.h has the same structs, with comments.
 
-Running programs keep their hooks across an upgrade, so a change here needs a new `switch.fd_store.FORMAT`.
+The *hooks* are the BPF programs that read them, and a *worker* is the process that decides what they cannot. A *real
+port* is the host's port behind a program's virtual one. Running programs keep their hooks across an upgrade, so a
+change here needs a new `switch.fd_store.FORMAT`.
 """
 
 from __future__ import annotations
@@ -41,17 +43,17 @@ _ROUTE = struct.Struct(f"=HHHBBII{12 * MAX_BACKENDS}s")
 
 ROUTES = MapSpec(maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
 MAPS = {
-    "identities": MapSpec(maps.CGROUP_STORAGE, U64.size, IDENTITY.size),
+    "identities": MapSpec(maps.CGROUP_STORAGE, U64.size, IDENTITY.size),  # each program's number and addresses
     "settings": MapSpec(maps.ARRAY, U32.size, SETTINGS.size, 1),
-    "ends": MapSpec(maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | maps.CLONE),
-    "programs": MapSpec(maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),
-    "turns": MapSpec(maps.LRU_HASH, 20, U32.size, 8192),
-    "backends": MapSpec(maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),
+    "ends": MapSpec(maps.SOCKET_STORAGE, U32.size, _END.size, 0, NO_PREALLOC | maps.CLONE),  # each SocketState
+    "programs": MapSpec(maps.HASH_OF_MAPS, U32.size, U32.size, 4096, NO_PREALLOC),  # each program's ROUTES
+    "turns": MapSpec(maps.LRU_HASH, 20, U32.size, 8192),  # round-robin positions
+    "backends": MapSpec(maps.HASH, U64.size, BACKEND.size, 1 << 16, NO_PREALLOC),  # listeners, by gate id
     "gates": MapSpec(maps.HASH, U32.size, _GATE.size, 1 << 16, NO_PREALLOC),
-    "arrivals": MapSpec(maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),
-    "used_macs": MapSpec(maps.LRU_HASH, U64.size, 1, 1 << 18),
-    "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),
-    "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),
+    "arrivals": MapSpec(maps.LRU_HASH, CALLER.size, ARRIVAL.size, 1 << 15),  # the clients of unfinished handshakes
+    "used_macs": MapSpec(maps.LRU_HASH, U64.size, 1, 1 << 18),  # against replays of our TCP option
+    "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),  # counts of connects
+    "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),  # wakes the process that writes the maps
 }
 
 

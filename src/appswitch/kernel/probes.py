@@ -84,16 +84,15 @@ class Probes:
             self._listener.close()
             self._listener = self.own = None
         if self._listener is None and node.host:
-            listener, gate = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK), new_id()
+            listener = socket.socket(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            gate = Gate(new_id(), kind=layout.PROBE_GATE)
             try:
-                port = self._hooks.listen(
-                    listener, SocketState(), Gate(gate, kind=layout.PROBE_GATE), 1024, "0.0.0.0", node.port_range
-                )
+                port = self._hooks.listen(listener, SocketState(), gate, 1024, "0.0.0.0", node.port_range)
             except OSError as error:
                 listener.close()
                 log.error("no port for other hosts' probes (%s), so they use the fallback", error.strerror)
                 return
-            self._listener, self._ports, self.own = listener, node.port_range, (port, gate)
+            self._listener, self._ports, self.own = listener, node.port_range, (port, gate.id)
             self._loop.watch(listener.fileno(), select.EPOLLIN, partial(_answer, listener))
 
     def set_paths(self, paths: set[ProbePath]) -> dict[ProbePath, int]:
@@ -146,7 +145,7 @@ class Probes:
         self._loop.watch(sock.fileno(), select.EPOLLIN, done)
 
     def _new_sockets(self) -> socket.socket:
-        """Refill the pool of probe sockets, and return one. A socket keeps its cgroup's hooks after that is gone."""
+        """Refill the pool of probe sockets, and return one. They keep the hooks of the temporary cgroup."""
         with program_cgroup.entered(os.getpid()) as group:
             self._hooks.attach_for_probes(group)
             self._idle_sockets = [

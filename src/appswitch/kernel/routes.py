@@ -1,4 +1,7 @@
-"""Turns routing decisions into entries of a program's BPF route map. What the kernel cannot decide goes to a worker."""
+"""Turns routing decisions into entries of a program's BPF route map, from which the kernel answers its connect().
+
+What the kernel cannot decide goes to a *worker* process. A `Reach` is the decision to connect to a service's instances.
+"""
 
 from __future__ import annotations
 
@@ -18,6 +21,7 @@ from appswitch.model.routing import balance
 from appswitch.model.routing.results import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
+#: The first and the last address of a range, packed as IPv6.
 Span = tuple[bytes, bytes]
 RouteEntries = dict[bytes, bytes]
 #: Returns the id of an instance's gate (its BPF admission filter), or None if the kernel cannot connect to it directly.
@@ -27,7 +31,7 @@ GateLookup = Callable[[Service], int | None]
 OTHER_LOOPBACK = pack("127.0.0.0")
 _ALL_ADDRESSES, _ALL_PORTS = (ANY, b"\xff" * 16), (0, 65535)
 _LOOPBACKS = ((OTHER_LOOPBACK, pack("127.255.255.255")), (LOOPBACK6, LOOPBACK6))
-_STAND_INS = (ULA + bytes(4), ULA + b"\xff" * 4)  # the IPv6 aliases of IPv4 virtual IPs
+_IPV6_ALIASES = (ULA + bytes(4), ULA + b"\xff" * 4)  # those of the IPv4 virtual IPs
 _LINK_LOCAL6 = (pack("fe80::"), b"\xfe\xbf" + b"\xff" * 14)
 #: If the host's own routes split the virtual range into more pieces than this, a worker decides for all of it.
 _MAX_PIECES = 64
@@ -119,7 +123,7 @@ def _ranges(
     if len(pieces) > _MAX_PIECES:
         pieces = []
         yield layout.range_route(virtual[0], _ALL_PORTS, TO_WORKER)
-    for span in (*pieces, *virtual[1:], _STAND_INS):
+    for span in (*pieces, *virtual[1:], _IPV6_ALIASES):
         yield layout.range_route(span, _ALL_PORTS, *unreachable)
     # The program's interface indexes differ from the host's.
     yield layout.range_route(_LINK_LOCAL6, _ALL_PORTS, REFUSE, errno.ENETUNREACH)

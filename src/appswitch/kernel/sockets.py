@@ -1,4 +1,7 @@
-"""Lists the TCP sockets that BPF hooks have connected. No worker knows them, so sock_diag reads their BPF storage."""
+"""Lists the TCP sockets of `--generator kernel` programs, by reading their BPF socket storage through sock_diag.
+
+BPF programs (*hooks*) connected them, so no process of the switch knows them. An `End` is one side of a connection.
+"""
 
 from __future__ import annotations
 
@@ -38,8 +41,9 @@ def connections(table_directory: str) -> list[KernelConnection]:
     for sock, state in _sockets(table_directory):
         server = state.role == layout.SERVER
         if state.program and state.path in _PATHS and (sock.inode or (server and sock.is_unfinished)):
-            (kind, transport), addresses = _PATHS[state.path], (state[:2], state[2:4])
-            end = End(sock.cookie, state.program, kind, sock.family, server, *addresses)
+            kind, transport = _PATHS[state.path]
+            local, peer = (state.local, state.local_port), (state.peer, state.peer_port)
+            end = End(sock.cookie, state.program, kind, sock.family, server, local, peer)
             result.append(KernelConnection(end, transport, not sock.inode and sock.has_unread_data))
     return result
 

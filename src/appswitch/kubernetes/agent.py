@@ -82,9 +82,11 @@ class Agent:
             try:
                 for update in self._api.follow(kind):
                     self._updates.put(update)
+                    # A listing alone does not show that watching works, but API groups are only ever listed.
                     if not update.complete or kind == GROUPS:
                         backoff = _MIN_BACKOFF
             except ApiServerError as error:
+                # Log the first failure and lasting ones. GONE only means that the objects must be listed again.
                 if backoff in (_MIN_BACKOFF, _MAX_BACKOFF) and error.status != HTTPStatus.GONE:
                     log.warning("cannot watch %s, retrying: %s", kind, error)
             time.sleep(backoff * random.uniform(0.5, 1))
@@ -131,11 +133,8 @@ class Agent:
         return changed
 
     def _check_mount(self) -> None:
-        """Raise SwitchError if `appswitch down` has removed the run directory, which our mount would never show
-        again.
-        """
+        """Raise SwitchError if `appswitch down` has removed the run directory. Our mount would never show a new one."""
         with suppress(OSError):
             if os.stat(self._run_dir.path).st_nlink == 0:
-                raise SwitchError(
-                    f"{self._run_dir} was removed on the host: start the agent again to mount the new one"
-                )
+                remedy = "start the agent again to mount the new one"
+                raise SwitchError(f"{self._run_dir} was removed on the host: {remedy}")

@@ -1,6 +1,7 @@
-"""Accesses the Kubernetes API server through the official client library.
+"""Lists and watches objects of the Kubernetes API server for the node agent, through the official client library.
 
-Objects are kept as plain JSON, which is much faster than the library's model classes.
+Objects are kept as plain JSON, which is much faster than the library's model classes. READERS has the function that
+parses each kind. Each `Update` may carry the time until which the objects are `confirmed` to be current.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES
 
 #: Watches are short, because only their normal end proves that the connection is alive and no event was missed.
 WATCH_SECONDS = 4
+#: A watch that the server ends within this many seconds confirms nothing, and is repeated only after the same time.
+_MIN_WATCH_SECONDS = 1
 #: Seconds between two polls of the API groups.
 DISCOVERY_INTERVAL = 30.0
 _CONNECT_TIMEOUT, _READ_TIMEOUT = 3.0, 60.0
@@ -61,24 +64,30 @@ class Api:
 
     def follow(self, kind: str) -> Iterator[Update]:
         """Yield all objects of this kind, then their changes. The iteration ends only by raising ApiServerError."""
-        while kind == GROUPS:
-            groups = _call(self._apis.get_api_versions)["groups"]
-            yield Update(kind, {group["name"]: True for group in groups}, True, time.monotonic())
+        return self._poll_groups() if kind == GROUPS else self._list_and_watch(kind)
+
+    def _poll_groups(self) -> Iterator[Update]:
+        """Yield the names of the cluster's API groups periodically, because they cannot be watched."""
+        while True:
+            groups = {group["name"]: True for group in _call(self._apis.get_api_versions)["groups"]}
+            yield Update(GROUPS, groups, complete=True, confirmed=time.monotonic())
             time.sleep(DISCOVERY_INTERVAL)
+
+    def _list_and_watch(self, kind: str) -> Iterator[Update]:
         objects, version = self._list(kind)
-        yield Update(kind, objects, True, time.monotonic())
+        yield Update(kind, objects, complete=True, confirmed=time.monotonic())
         while True:
             started_at = time.monotonic()
             for action, item in self._watch(kind, version):
                 version = item["metadata"]["resourceVersion"]
                 if action != "BOOKMARK":
                     yield Update(kind, {_key(item): None if action == "DELETED" else READERS[kind](item)})
-            # Report until when the objects are known to be current: when the server ended the watch, at the latest.
+            # The server sent every change until it ended the watch. We may have read that end late, hence the limit.
             ended_at = min(time.monotonic(), started_at + WATCH_SECONDS)
-            if ended_at < started_at + 1:
-                time.sleep(1)
+            if ended_at < started_at + _MIN_WATCH_SECONDS:
+                time.sleep(_MIN_WATCH_SECONDS)
             else:
-                yield Update(kind, {}, False, ended_at)
+                yield Update(kind, {}, confirmed=ended_at)
 
     def _list(self, kind: str) -> tuple[dict[str, Any], str]:
         """Return all objects of this kind by NAMESPACE/NAME, and the resource version to watch from."""
@@ -90,6 +99,7 @@ class Api:
                 return objects, page["metadata"]["resourceVersion"]
 
     def _watch(self, kind: str, version: str) -> Iterator[tuple[str, Any]]:
+        """Yield the type and the object of each event after `version`, until the server ends the watch."""
         options = {"resource_version": version, "allow_watch_bookmarks": True, "timeout_seconds": WATCH_SECONDS}
         with _response(self._list_methods[kind], 2.0 * WATCH_SECONDS, watch=True, **options) as lines:
             for line in lines:
@@ -129,9 +139,8 @@ def _response(method: Callable[..., Any], timeout: float, **arguments: Any) -> I
         response = method(_preload_content=False, _request_timeout=(_CONNECT_TIMEOUT, timeout), **arguments)
         with response:
             if response.status >= 300:
-                raise ApiServerError(
-                    f"{response.status} {response.read(300).decode(errors='replace')}", response.status
-                )
+                body = response.read(300).decode(errors="replace")
+                raise ApiServerError(f"{response.status} {body}", response.status)
             yield response
     except client.ApiException as error:
         raise ApiServerError(f"{error.status} {error.reason}: {error.body!s:.300}", error.status or 0) from None

@@ -38,7 +38,7 @@ def enter() -> None:
 
 
 def control_groups(membership: str, mounts: str) -> list[str]:
-    """Return the directories of a process's control groups, given its /proc/PID/cgroup and /proc/mounts. Pure."""
+    """Return the directories of a process's control groups, given its /proc/PID/cgroup and /proc/mounts."""
     directories = []
     for line in membership.splitlines():
         _, controllers, path = line.split(":", 2)
@@ -74,9 +74,7 @@ class Containerd(NamedTuple):
         """Return the daemon that listens at this socket path. Raises SwitchError if there is none."""
         if not (pid := _listener_pid(path)):
             raise SwitchError(f"containerd does not listen at {path} on the node: give its socket with --containerd")
-        argv, variables = (
-            os.fsdecode(Path(f"/proc/{pid}/{name}").read_bytes()).split("\0")[:-1] for name in ("cmdline", "environ")
-        )
+        argv, variables = _proc_strings(pid, "cmdline"), _proc_strings(pid, "environ")
         environment = dict(variable.split("=", 1) for variable in variables if "=" in variable)
         return cls(path, pid, argv, environment, os.readlink(f"/proc/{pid}/cwd"))
 
@@ -93,7 +91,8 @@ class Containerd(NamedTuple):
             run("systemctl", "restart", "containerd")
             return
         with ExitStack() as stack:
-            output = stack.enter_context(open(_log_path(self.pid), "ab"))
+            stderr = f"/proc/{self.pid}/fd/2"  # a log file is kept for the new daemon
+            output = stack.enter_context(open(stderr if os.path.isfile(stderr) else os.devnull, "ab"))
             process = os.pidfd_open(self.pid)
             stack.callback(os.close, process)
             signal.pidfd_send_signal(process, signal.SIGTERM)
@@ -121,10 +120,8 @@ class Containerd(NamedTuple):
         return True
 
 
-def _log_path(pid: int) -> str:
-    """Return the path of the process's standard error if that is a regular file, or else /dev/null."""
-    path = f"/proc/{pid}/fd/2"
-    return path if os.path.isfile(path) else os.devnull
+def _proc_strings(pid: int, name: str) -> list[str]:
+    return os.fsdecode(Path(f"/proc/{pid}/{name}").read_bytes()).split("\0")[:-1]
 
 
 def _listener_pid(path: str) -> int:

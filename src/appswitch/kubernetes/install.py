@@ -98,7 +98,7 @@ def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) 
 
 
 def unit(template: str, command: Path, settings: Mapping[str, str]) -> str:
-    """Return the unit file from the template, with this command path and these environment variables. Pure."""
+    """Return the unit file from the template, with this command path and these environment variables."""
     lines = ["[Service]"]
     for name, value in sorted(settings.items()):
         quoted = f"{name}={value}".replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n").replace("%", "%%")

@@ -27,7 +27,7 @@ CHECK_INTERVAL, RETRY_INTERVAL = 60.0, 2.0
 
 
 def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -> str:
-    """Return the action that brings this switch into the cluster of the Secret. Pure.
+    """Return the action that brings this switch into the cluster of the Secret.
 
     `shared` is the Secret's token and `own` is this switch's. `alive` has the addresses of its cluster's live members.
     """

@@ -1,4 +1,4 @@
-"""Converts a pod's labels to tags, and finds whether a NetworkPolicy selects it. Pure: the input is the API's JSON."""
+"""Converts a pod's labels to tags, and finds whether a NetworkPolicy selects it. The input is the API's JSON."""
 
 from __future__ import annotations
 

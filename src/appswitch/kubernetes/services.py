@@ -1,4 +1,4 @@
-"""Maps each ClusterIP and port to its endpoints, by kube-proxy's rules. Pure: the input is the API's JSON."""
+"""Maps each ClusterIP and port to its endpoints, by kube-proxy's rules. The input is the API's JSON."""
 
 from __future__ import annotations
 
@@ -28,9 +28,7 @@ class KubernetesService(NamedTuple):
 
 
 class SliceEndpoint(NamedTuple):
-    """A Service's backend. `draining` means terminating but still serving; `hinted` means that it has topology
-    hints.
-    """
+    """A Service's backend. `draining` means terminating but still serving. `hinted` means it has topology hints."""
 
     address: str
     node: str

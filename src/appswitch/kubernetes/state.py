@@ -1,4 +1,4 @@
-"""The node agent's copy of the Kubernetes objects, and the messages that bring the switch up to date with it. Pure."""
+"""The node agent's copy of the Kubernetes objects, and the messages that bring the switch up to date with it."""
 
 from __future__ import annotations
 
@@ -80,9 +80,7 @@ class AgentState:
                 self._outdated.add(new.service)
 
     def lease(self, now: float) -> float:
-        """Return the seconds for which the switch may use the report: 0 until all is listed, or if any kind is
-        stale.
-        """
+        """Return the seconds for which the switch may use the report: 0 until all is listed, or if a kind is stale."""
         if self._confirmed.keys() != self._objects.keys():
             return 0.0
         return max(0.0, min(MAX_LEASE, *(self._confirmed[kind] + MAX_AGE - now for kind in READERS)))
@@ -93,6 +91,7 @@ class AgentState:
             self._report["services"] = self._services()
         if "pods" not in self._report:
             policies, unknown = self._objects[POLICIES].values(), self._other_policies()
+            # Each pod has its tags, whether a network policy selects it (None if that is unknown), and its uid.
             self._report["pods"] = {
                 key: (pod.tags, pods.is_selected(pod, policies) or (None if unknown else False), pod.uid)
                 for key, pod in self._objects[PODS].items()
@@ -115,16 +114,15 @@ class AgentState:
         return [] if self._ignore_other_policies else sorted(pods.OTHER_POLICY_GROUPS & self._objects[GROUPS].keys())
 
     def warnings(self) -> set[str]:
-        texts = {
-            f"pod {key} has more labels than fit into its tags, so policy does not see {', '.join(pod.omitted)}: "
-            "use fewer or shorter labels"
-            for key, pod in self._objects[PODS].items()
-            if pod.omitted
-        }
+        texts = set()
         for key, pod in self._objects[PODS].items():
-            texts |= {
-                f"pod {key}: {text}" for text in misplaced_labels(tuple((LABEL + label, "") for label in pod.labels))
-            }
+            if pod.omitted:
+                texts.add(
+                    f"pod {key} has more labels than fit into its tags, so policy does not see "
+                    f"{', '.join(pod.omitted)}: use fewer or shorter labels"
+                )
+            label_tags = tuple((LABEL + label, "") for label in pod.labels)
+            texts.update(f"pod {key}: {text}" for text in misplaced_labels(label_tags))
         if groups := self._other_policies():
             texts.add(
                 f"the cluster may have network policies of {', '.join(groups)}, which AppSwitch cannot evaluate, so "

@@ -1,8 +1,8 @@
 """The process that runs a program's health check command (`--health cmd:`).
 
 It is forked from `appswitch run` after confinement, just before the program is executed. The command therefore has the
-program's user, namespaces, control group, limits and filters, and the switch itself never executes it. The program's
-worker requests each run over a socket. The runner exits when the program's last other process has exited.
+program's user, namespaces, control group, limits and filters, and the switch itself never executes it. The switch
+requests each run over a socket. The runner exits when the program's last other process has exited.
 """
 
 from __future__ import annotations
@@ -73,9 +73,7 @@ class CheckRunner:
                     os.write(self._socket_fd, RESULT.pack(number, code))
 
     def _run(self, environment: Mapping[bytes, bytes], timeout: float) -> int | None:
-        """Run the command, then kill its process group. Return the exit code, or None on timeout or the program's
-        exit.
-        """
+        """Run the command, then kill its process group. Return its exit code, or None if `_wait` gave up on it."""
         argv, ignored = ["sh", "-c", self._command], (signal.SIGPIPE, signal.SIGXFSZ)
         try:
             pid = os.posix_spawn("/bin/sh", argv, environment, setpgroup=0, setsigdef=ignored)
@@ -94,9 +92,8 @@ class CheckRunner:
     def _wait(self, fd: int, deadline: float | None) -> bool:
         """Wait until `fd` is readable. Return False if the deadline passes or the whole program exits first."""
         while self._program_pidfd >= 0:
-            ready = _poll_readable(
-                [fd, self._program_pidfd], None if deadline is None else max(0.0, deadline - time.monotonic())
-            )
+            timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
+            ready = _poll_readable([fd, self._program_pidfd], timeout)
             if self._program_pidfd not in ready:
                 return bool(ready)
             os.close(self._program_pidfd)

@@ -8,6 +8,7 @@ import errno
 import os
 import signal
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 
 from appswitch.launch import filter, namespace_setup, outer_listener
@@ -56,21 +57,14 @@ def is_nested() -> bool:
 def check_nested() -> None:
     """Raise LaunchError if this process is already under AppSwitch. The kernel allows only one seccomp listener."""
     if is_nested():
-        raise LaunchError(_NESTED_MESSAGE)
-
-
-_NESTED_MESSAGE = (
-    "`appswitch run` inside a program that is already under AppSwitch cannot work, because the kernel allows a "
-    "program only one supervisor: start this one from outside"
-)
-_FOREIGN_LISTENER_MESSAGE = (
-    "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator ptrace "
-    "or auto, or start appswitch outside that supervisor (on WSL2, set networkingMode=nat in .wslconfig)"
-)
+        raise LaunchError(
+            "`appswitch run` inside a program that is already under AppSwitch cannot work, because the kernel allows a "
+            "program only one supervisor: start this one from outside"
+        )
 
 
 def ptrace_filter_for(generator: str) -> bytes | None:
-    """Return the ptrace filter if this choice of generator resolves to ptrace, or else None. Raises LaunchError."""
+    """Return the ptrace filter if this value of --generator resolves to ptrace, or else None. Raises LaunchError."""
     if generator not in ("auto", "ptrace"):
         return None
     try:
@@ -99,22 +93,24 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         raise LaunchError(f"AppSwitch supports x86_64 and aarch64, not {arch.MACHINE}: run it on such a machine")
     try:
         program_namespace = namespace_setup.build(plan)
-        diags = [sock_diag.open_socket().detach() for _ in range(3)]
+        diags = diag_sockets()
         landlock.deny_tcp_connect()
     except namespace_setup.SetupError as error:
         raise LaunchError(_explain(error)) from None
     except OSError as error:
         advice = "check that Landlock and sock_diag are allowed here, or run appswitch outside of this container"
-        raise LaunchError(
-            f"the program cannot be confined ({error.strerror or error}): {namespace_setup.remedy(error, advice)}"
-        ) from None
+        remedy = namespace_setup.remedy(error, advice)
+        raise LaunchError(f"the program cannot be confined ({error.strerror or error}): {remedy}") from None
     try:
         if ptrace_filter is not None:
             seccomp.install(ptrace_filter, listener=False)
             return handover(None, program_namespace, diags)
         listener = seccomp.install(filter.build())
     except seccomp.AlreadyFiltered:
-        raise LaunchError(_FOREIGN_LISTENER_MESSAGE) from None
+        raise LaunchError(
+            "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator "
+            "ptrace or auto, or start appswitch outside that supervisor (on WSL2, set networkingMode=nat in .wslconfig)"
+        ) from None
     except OSError as error:
         raise LaunchError(
             f"system calls cannot be trapped ({error.strerror}): the kernel must have seccomp user notification "
@@ -132,25 +128,26 @@ def _explain(error: namespace_setup.SetupError) -> str:
     return privileges.with_remedy(str(error), privileges.current())
 
 
-def handover(listener: int | None, program_namespace: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:
-    """Collect the descriptors for the switch. `diags` are sock_diag sockets in the program's namespace."""
-    listeners = [] if listener is None else [listener]
-    acceptors = [
-        fd
-        for fd in (program_namespace.acceptor_v4, program_namespace.acceptor_v6, program_namespace.acceptor_mapped)
-        if fd >= 0
-    ]
+def diag_sockets() -> list[int]:
+    """Open the sock_diag sockets through which the switch's processes inspect the current network namespace."""
+    return [sock_diag.open_socket().detach() for _ in range(3)]
+
+
+def handover(listener: int | None, namespace: namespace_setup.ProgramNamespace, diags: list[int]) -> Handover:
+    """Collect the descriptors for the switch. `listener` is the seccomp listener, which ptrace does not have."""
+    acceptors = namespace.acceptor_v4, namespace.acceptor_v6, namespace.acceptor_mapped
+    by_role = {
+        "listener": [] if listener is None else [listener],
+        "device": [namespace.device_fd],
+        "acceptors": [fd for fd in acceptors if fd >= 0],
+        "diags": diags,
+        "dns": namespace.dns,
+        "route": namespace.route,
+    }
     return Handover(
-        [*listeners, program_namespace.device_fd, *acceptors, *diags, *program_namespace.dns, *program_namespace.route],
-        {
-            "listener": len(listeners),
-            "device": 1,
-            "acceptors": len(acceptors),
-            "diags": len(diags),
-            "dns": len(program_namespace.dns),
-            "route": len(program_namespace.route),
-        },
-        {"kind": program_namespace.device_kind, "ifindex": program_namespace.device_ifindex},
+        [fd for fds in by_role.values() for fd in fds],
+        {role: len(fds) for role, fds in by_role.items()},
+        {"kind": namespace.device_kind, "ifindex": namespace.device_ifindex},
     )
 
 
@@ -178,15 +175,12 @@ def inherited_environment() -> dict[bytes, bytes]:
     """Return the environment as it was inherited, undoing any LC_CTYPE that Python has set for itself (PEP 538)."""
     environment = dict(os.environb)
     if environment.get(b"LC_CTYPE") == b"C.UTF-8":
-        try:
-            with open("/proc/self/environ", "rb") as file:
-                _, given, rest = (b"\0" + file.read()).partition(b"\0LC_CTYPE=")
+        with suppress(OSError), open("/proc/self/environ", "rb") as file:
+            _, given, rest = (b"\0" + file.read()).partition(b"\0LC_CTYPE=")
             if given:
                 environment[b"LC_CTYPE"] = rest.partition(b"\0")[0]
             else:
                 del environment[b"LC_CTYPE"]
-        except OSError:
-            pass
     return environment
 
 

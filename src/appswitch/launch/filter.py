@@ -10,47 +10,9 @@ import errno
 import socket
 from collections.abc import Mapping
 
+from appswitch.linux import sockopt
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
-from appswitch.linux.sockopt import (
-    IP_PKTINFO,
-    IP_RECVERR,
-    IPV6_RECVERR,
-    IPV6_RECVPKTINFO,
-    REUSEPORT_PROGRAMS,
-    SO_BINDTODEVICE,
-    SO_BINDTOIFINDEX,
-    SO_BUF_LOCK,
-    SO_DOMAIN,
-    SO_ERROR,
-    SO_GENERIC,
-    SO_INCOMING_CPU,
-    SO_INQ,
-    SO_OOBINLINE,
-    SO_PASSCRED,
-    SO_PASSPIDFD,
-    SO_PASSRIGHTS,
-    SO_PASSSEC,
-    SO_PEERCRED,
-    SO_PEERGROUPS,
-    SO_PEERNAME,
-    SO_PEERPIDFD,
-    SO_PEERSEC,
-    SO_PRIORITY,
-    SO_PROTOCOL,
-    SO_RCVBUF,
-    SO_RCVBUFFORCE,
-    SO_RCVLOWAT,
-    SO_RCVTIMEO,
-    SO_RCVTIMEO_NEW,
-    SO_REUSEADDR,
-    SO_REUSEPORT,
-    SO_SNDBUF,
-    SO_SNDBUFFORCE,
-    SO_TIMESTAMPS,
-    SO_TXREHASH,
-    SO_ZEROCOPY,
-)
 
 #: The system calls that are always trapped.
 TRAPPED = (
@@ -65,59 +27,59 @@ TRAPPED = (
     "epoll_create1",
 )
 #: IP options that only datagram sockets use. They are not trapped, so that a DNS query costs no trap.
-NATIVE_IP = (IP_PKTINFO, IP_RECVERR)
-NATIVE_IPV6 = (IPV6_RECVERR, IPV6_RECVPKTINFO)
+NATIVE_IP = (sockopt.IP_PKTINFO, sockopt.IP_RECVERR)
+NATIVE_IPV6 = (sockopt.IPV6_RECVERR, sockopt.IPV6_RECVPKTINFO)
 #: SOL_SOCKET options that are trapped, because they differ between TCP and the Unix socket that may replace it.
 GET_SOCKET = (
-    SO_SNDBUF,
-    SO_RCVBUF,
-    SO_PEERCRED,
-    SO_PEERSEC,
-    SO_PROTOCOL,
-    SO_DOMAIN,
-    SO_INCOMING_CPU,
-    SO_PEERGROUPS,
-    SO_ZEROCOPY,
-    SO_PEERPIDFD,
-    SO_REUSEPORT,
-    SO_PASSCRED,
-    SO_PASSSEC,
-    SO_PASSPIDFD,
-    SO_PASSRIGHTS,
-    SO_PEERNAME,
-    SO_BINDTOIFINDEX,
-    SO_BUF_LOCK,
-    SO_TXREHASH,
-    SO_INQ,
-    *SO_TIMESTAMPS,
-    SO_RCVTIMEO_NEW,
-    SO_RCVTIMEO,  # the switch sets its own timeout on a listener
-    SO_ERROR,  # the switch tries the next instance before the program sees a failure
+    sockopt.SO_SNDBUF,
+    sockopt.SO_RCVBUF,
+    sockopt.SO_PEERCRED,
+    sockopt.SO_PEERSEC,
+    sockopt.SO_PROTOCOL,
+    sockopt.SO_DOMAIN,
+    sockopt.SO_INCOMING_CPU,
+    sockopt.SO_PEERGROUPS,
+    sockopt.SO_ZEROCOPY,
+    sockopt.SO_PEERPIDFD,
+    sockopt.SO_REUSEPORT,
+    sockopt.SO_PASSCRED,
+    sockopt.SO_PASSSEC,
+    sockopt.SO_PASSPIDFD,
+    sockopt.SO_PASSRIGHTS,
+    sockopt.SO_PEERNAME,
+    sockopt.SO_BINDTOIFINDEX,
+    sockopt.SO_BUF_LOCK,
+    sockopt.SO_TXREHASH,
+    sockopt.SO_INQ,
+    *sockopt.SO_TIMESTAMPS,
+    sockopt.SO_RCVTIMEO_NEW,
+    sockopt.SO_RCVTIMEO,  # the switch sets its own timeout on a listener
+    sockopt.SO_ERROR,  # the switch tries the next instance before the program sees a failure
 )
 SET_SOCKET = (
-    SO_SNDBUF,
-    SO_RCVBUF,
-    SO_SNDBUFFORCE,
-    SO_RCVBUFFORCE,
-    SO_PASSCRED,
-    SO_REUSEPORT,
-    SO_BINDTODEVICE,
-    SO_BINDTOIFINDEX,
-    SO_ZEROCOPY,
-    SO_PASSRIGHTS,
-    SO_PASSSEC,
-    SO_PASSPIDFD,
-    SO_BUF_LOCK,
-    SO_TXREHASH,
-    SO_INQ,
-    *SO_TIMESTAMPS,
-    *REUSEPORT_PROGRAMS,
+    sockopt.SO_SNDBUF,
+    sockopt.SO_RCVBUF,
+    sockopt.SO_SNDBUFFORCE,
+    sockopt.SO_RCVBUFFORCE,
+    sockopt.SO_PASSCRED,
+    sockopt.SO_REUSEPORT,
+    sockopt.SO_BINDTODEVICE,
+    sockopt.SO_BINDTOIFINDEX,
+    sockopt.SO_ZEROCOPY,
+    sockopt.SO_PASSRIGHTS,
+    sockopt.SO_PASSSEC,
+    sockopt.SO_PASSPIDFD,
+    sockopt.SO_BUF_LOCK,
+    sockopt.SO_TXREHASH,
+    sockopt.SO_INQ,
+    *sockopt.SO_TIMESTAMPS,
+    *sockopt.REUSEPORT_PROGRAMS,
     # These are rarely set. Trapping them lets connect() read them only from sockets on which they were set.
-    SO_REUSEADDR,
-    SO_OOBINLINE,
-    SO_PRIORITY,
-    SO_RCVLOWAT,
-    *SO_GENERIC,
+    sockopt.SO_REUSEADDR,
+    sockopt.SO_OOBINLINE,
+    sockopt.SO_PRIORITY,
+    sockopt.SO_RCVLOWAT,
+    *sockopt.SO_GENERIC,
 )
 #: The range of trapped ioctls: those for interfaces (netdevice(7)) and wireless devices (linux/wireless.h), and
 #: SIOCGSKNS, which would expose the host's network namespace.

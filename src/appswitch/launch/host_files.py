@@ -20,8 +20,7 @@ FileIds = dict[str, tuple[int, int] | None]
 def hosts(text: bytes, hostname: str, address: str) -> bytes:
     """Return the hosts(5) file `text` with `hostname` mapped to `address`.
 
-    A fully qualified name on the same line moves with it, so that `hostname --fqdn` gives the same result as on the
-    host.
+    A fully qualified name on the same line moves with it, so that `hostname --fqdn` answers as it does on the host.
     """
     name, lowercase = hostname.lower().encode(), text.lower()
     if not name or _is_same_host(name, b"localhost"):  # the host has no name of its own
@@ -45,7 +44,8 @@ def hosts(text: bytes, hostname: str, address: str) -> bytes:
     other_lines = b"".join(parts)
     own_names = own_names or [hostname.encode(), hostname.partition(".")[0].encode()]
     line = b"\t".join([address.encode(), *dict.fromkeys(own_names)])
-    return other_lines + b"\n" * (not other_lines.endswith(b"\n") and other_lines != b"") + line + b"\n"
+    separator = b"\n" if other_lines and not other_lines.endswith(b"\n") else b""
+    return other_lines + separator + line + b"\n"
 
 
 def _is_same_host(name: bytes, other: bytes) -> bool:
@@ -71,7 +71,7 @@ def renew(resolv_conf: str, private_dir: str, text: bytes, host_ids: FileIds, ow
     """Restore the mounts of a running program, whose mount namespace this process has entered.
 
     `text` is its new /etc/hosts and `owner` its user. Only files that match `host_ids` are mounted over, so that the
-    mounts of a sandbox stay in place.
+    program's own mounts stay in place.
     """
     if os.path.exists(private_dir + _OWN_HOSTS):  # otherwise this namespace does not descend from `install`
         _write(private_dir + _OWN_HOSTS, text, owner)

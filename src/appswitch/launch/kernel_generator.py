@@ -1,7 +1,8 @@
-"""Prepares this process for the kernel generator, which handles TCP with BPF hooks on a control group.
+"""Prepares this process for `--generator kernel`, which handles TCP with BPF programs on a control group.
 
 The process stays in the host's network namespace and enters a new control group. A private namespace is still created,
-because the worker opens all sockets other than TCP there.
+because the switch opens all sockets other than TCP there. The switch listens on the *fallback* socket for the connects
+that the BPF programs cannot decide.
 """
 
 from __future__ import annotations
@@ -15,14 +16,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from appswitch.launch import confine, filter, host_files, namespace_setup
 from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import NamespacePlan
-from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp, sock_diag
+from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 
 #: glibc reaches the host's resolvers through sockets in these directories. Those resolvers do not know our names and
 #: connect() is not trapped, so the directories are hidden.
 _RESOLVER_DIRECTORIES = ("/var/run/nscd", "/run/systemd/resolve")
-_OTHER_GENERATOR = "or leave --generator kernel out"
+_OTHER_GENERATOR = "leave --generator kernel out"
 
 
 @contextmanager
@@ -32,17 +33,17 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
     `uid` is the user that it switches to afterwards. The control group is removed if the block ends without an exec.
     """
     if namespace.sysctl("net.ipv6.bindv6only") == "1":
-        raise LaunchError(f"the kernel generator needs net.ipv6.bindv6only=0: set that, {_OTHER_GENERATOR}")
+        raise LaunchError(f"the kernel generator needs net.ipv6.bindv6only=0: set that, or {_OTHER_GENERATOR}")
     with ExitStack() as stack:
         try:
             with open("/proc/self/ns/net", "rb") as host:
                 program_namespace = namespace_setup.build(plan)
-                diags = [sock_diag.open_socket().detach() for _ in range(3)]
+                diags = confine.diag_sockets()
                 namespace_inode = procfs.network_namespace(os.getpid())
-                _pin_namespace(plan.aside)
+                _pin_namespace(plan.private_dir)
                 libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
             with suppress(FileNotFoundError):
-                host_files.set_owner(plan.aside, uid)
+                host_files.set_owner(plan.private_dir, uid)
             for directory in _RESOLVER_DIRECTORIES:
                 with suppress(FileNotFoundError):
                     namespace.mount_tmpfs(directory)
@@ -57,13 +58,13 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
         except OSError as error:
             raise LaunchError(
                 f"cannot create a control group for the program ({error.strerror}): make the cgroup2 file system "
-                f"writable (in a systemd unit, ProtectControlGroups=no), {_OTHER_GENERATOR}"
+                f"writable (in a systemd unit, ProtectControlGroups=no), or {_OTHER_GENERATOR}"
             ) from None
         try:
             listener = seccomp.install(build_filter())
         except (seccomp.AlreadyFiltered, OSError):
             raise LaunchError(
-                f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR[3:]}"
+                f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR}"
             ) from None
         handover = confine.handover(listener, program_namespace, diags)
         counts = handover.counts | {"cgroup": 1, "fallback": 1}

@@ -4,28 +4,28 @@ The network namespace has loopback, the program's virtual addresses, and one poi
 switch's UDP relay. The mount namespace overrides resolv.conf and maps the hostname to the program. The host is not
 changed. native/launcher/namespaces.c does the same in C.
 
-An acceptor is a TCP listener in the namespace, which the switch uses to create connected socket pairs there.
+An *acceptor* is a TCP listener in the namespace, which the switch uses to create connected socket pairs there. An
+*engine* is Docker, Podman or containerd. A container's program also gets the addresses that its engine assigned.
 """
 
 import errno
 import os
 import socket
-from collections.abc import Sequence
-from contextlib import suppress
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.launch import engine_addresses, host_files
+from appswitch.launch import host_files
 from appswitch.linux import device, namespace, netlink, rules
 
+#: The point-to-point device in the program's namespace.
 DEVICE = "as0"
-"""Name of the point-to-point device in the program's namespace."""
+#: The device's name when it imitates a container engine's device. DEVICE is then its alternative name.
 ENGINE_DEVICE = "eth0"
-"""The device's name when it imitates a container engine's device. DEVICE is then its alternative name."""
-
+#: The TCP port of the acceptors. No program serves it (tcpmux), so no bind() conflicts with it.
 ACCEPTOR_PORT = 1
-"""The TCP port of the acceptors. No program serves it (tcpmux), so no bind() conflicts with it."""
+#: The address at which IPv4 clients are accepted for servers that listen on IPv6.
 MAPPED_LOOPBACK = "::ffff:127.0.0.2"
-"""The address at which IPv4 clients are accepted for servers that listen on IPv6."""
 
 _BACKLOG = 128
 _LOOPBACK_INDEX = 1
@@ -44,52 +44,36 @@ _MULTICAST_V4, _MULTICAST_V6 = (("224.0.0.0", 4), ("255.255.255.255", 32)), "ff0
 _MAX_LOOPBACK_PACKET = 524280
 _NO_REMEDY = "AppSwitch does not know why; report it with the output of `uname -a`"
 
+AddressWithPrefix = tuple[str, int]
+
 
 class NamespacePlan(NamedTuple):
     """The settings of a program's namespaces."""
 
-    user: bool
-    """Whether to create a user namespace too, which a process without CAP_SYS_ADMIN needs."""
-    addresses: list[str]
-    """The program's virtual addresses, IPv4 and IPv6."""
-    nameserver: str
-    """The virtual address of the switch's resolver."""
-    resolv_conf: str
-    """Path of the file that the program is to see as /etc/resolv.conf."""
-    aside: str = ""
-    """A directory that the program does not need, over which its private files are mounted. It may be empty."""
-    source4: str = ""
-    """The address that IPv4 peers see, if the program has only an IPv6 address."""
-    hostname: str = ""
-    """The program's own hostname, or "" to keep the host's."""
-    engine: Sequence[engine_addresses.AddressWithPrefix] | None = None
-    """The addresses that a container got from its engine. None if the program is not a container."""
-    owns_port_53: bool = False
-    """Whether port 53 on loopback is left to the program. The switch then answers only at Docker's address."""
-    as_engine: bool = False
-    """Show the network as the engine does: the device is ENGINE_DEVICE, and lists only the engine's addresses."""
-    gateway: str = ""
-    """The engine's IPv4 gateway. It is used only with `as_engine`."""
+    user: bool  # create a user namespace too, which a process without CAP_SYS_ADMIN needs
+    addresses: list[str]  # the program's virtual addresses, IPv4 and IPv6
+    nameserver: str  # the virtual address of the switch's resolver
+    resolv_conf: str  # the path of the file that the program is to see as /etc/resolv.conf
+    private_dir: str = ""  # a directory that the program does not need, over which its own files are mounted; or ""
+    source4: str = ""  # the address that IPv4 peers see, if the program has only an IPv6 address
+    hostname: str = ""  # the program's own hostname, or "" to keep the host's
+    engine: Sequence[AddressWithPrefix] | None = None  # a container's addresses from its engine; None for others
+    owns_port_53: bool = False  # leave port 53 on loopback to the program, and answer only at Docker's address
+    as_engine: bool = False  # imitate the engine: the device is ENGINE_DEVICE, and has only the engine's addresses
+    gateway: str = ""  # the engine's IPv4 gateway, used only with `as_engine`
 
 
 class ProgramNamespace(NamedTuple):
     """The descriptors in a new namespace that the switch needs. All are non-blocking and close-on-exec."""
 
-    device_kind: str
-    """The device's type. Pass it with `device_fd` to device.read_packet and device.write_packet."""
+    device_kind: str  # for `device.read_packet` and `device.write_packet`
     device_fd: int
-    device_ifindex: int
-    """The interface index of the device in the program's namespace."""
-    acceptor_v4: int
-    """Listens for TCP on the program's 127.0.0.1, port ACCEPTOR_PORT."""
-    acceptor_v6: int
-    """The same on ::1; -1 when this host has no IPv6."""
-    acceptor_mapped: int
-    """An IPv6 socket that listens on MAPPED_LOOPBACK, which is an IPv4 address; -1 when the kernel has no IPv6."""
-    dns: list[int]
-    """UDP sockets on the program's loopback addresses, port 53."""
-    route: list[int]
-    """A NETLINK_ROUTE socket in the namespace, for `linux.rules`. Empty if the routes for those rules are missing."""
+    device_ifindex: int  # in the program's namespace
+    acceptor_v4: int  # listens on 127.0.0.1, port ACCEPTOR_PORT
+    acceptor_v6: int  # the same on ::1, or -1 if this host has no IPv6
+    acceptor_mapped: int  # the same on MAPPED_LOOPBACK, or -1 if the kernel has no IPv6
+    dns: list[int]  # UDP sockets on the program's loopback addresses, port 53
+    route: list[int]  # an rtnetlink socket for `linux.rules`; empty if the routes for those rules are missing
 
 
 class SetupError(OSError):
@@ -102,13 +86,12 @@ class SetupError(OSError):
 def build(plan: NamespacePlan) -> ProgramNamespace:
     """Move this process, which must be single-threaded, into new namespaces that follow `plan`.
 
-    Raises SetupError if a step fails. The process may already be in the new namespaces, so it should report that and
-    exit.
+    Raises SetupError if a step fails. The caller must then report it and exit, as the process may already have moved.
     """
     if plan.nameserver in plan.addresses:
         reason = f"{plan.nameserver} is the address of AppSwitch's resolver: choose another one"
         raise SetupError(errno.EADDRINUSE, reason)
-    host_values = [(name, _read_sysctl(name)) for name in _INHERITED_SYSCTLS]
+    host_values = [(name, namespace.sysctl(name)) for name in _INHERITED_SYSCTLS]
     try:
         namespace.enter(user=plan.user)
     except namespace.NamespaceError as error:
@@ -117,25 +100,25 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
         _write_sysctl(name, value, needed=False)
     program_namespace = populate(plan)
     if plan.hostname:
-        with _Step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
+        with _step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
             namespace.set_hostname(plan.hostname)
-    with _Step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
-        host_files.install(plan.resolv_conf, plan.aside, os.uname().nodename, plan.addresses[0])
+    with _step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
+        host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, plan.addresses[0])
     return program_namespace
 
 
 def populate(plan: NamespacePlan) -> ProgramNamespace:
     """Create the devices, addresses and sockets in the current, empty network namespace. Raises SetupError."""
-    with _Step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
+    with _step("give the program ports below 1024", "mount /proc/sys writable, or run appswitch as root"):
         try:
             _write_sysctl("net/ipv4/ip_unprivileged_port_start", "0", needed=plan.user)  # root needs no setting
         except OSError:  # /proc/sys is read-only
             namespace.keep_bind_capability()
-    with _Step("create a network device", "check that this kernel has the tun or veth module"):
+    with _step("create a network device", "check that this kernel has the tun or veth module"):
         name = ENGINE_DEVICE if plan.as_engine else DEVICE
-        end = device.open_device(name)
+        kind, device_fd, index = device.open_device(name)
     with netlink.RouteSocket() as route:
-        with _Step("bring up loopback", _NO_REMEDY):
+        with _step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
             _bring_up_loopback(route, loopback)
             acceptor_v4 = _bound_socket("127.0.0.1", ACCEPTOR_PORT, socket.SOCK_STREAM)
@@ -146,25 +129,25 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
             remedy = "choose another one"
             if ":" in address and not ipv6:
                 remedy = "IPv6 is switched off on this host; choose an IPv4 address"
-            with _Step(f"use {address} as the program's address", remedy):
+            with _step(f"use {address} as the program's address", remedy):
                 if plan.as_engine:
                     route.ask(netlink.local_route_message(loopback, address))
                 else:
                     route.ask(*_address_messages(loopback, address))
-        with _Step(f"send through the device {DEVICE}", _NO_REMEDY):
+        with _step(f"send through the device {DEVICE}", _NO_REMEDY):
             if plan.as_engine:
-                route.ask(netlink.alternative_name_message(end.ifindex, DEVICE))
+                route.ask(netlink.alternative_name_message(index, DEVICE))
             if ipv6:
                 _write_sysctl(f"net/ipv6/conf/{name}/accept_ra", "0", needed=False)  # do not send router solicitations
-            _connect_device(route, end.ifindex, plan, ipv6=ipv6)
+            _connect_device(route, index, plan, ipv6=ipv6)
             engine = [address for address, _ in plan.engine or () if ":" not in address]
-            routes = _add_hairpin_routes(route, end.ifindex, list(dict.fromkeys([*plan.addresses, *engine])))
-    with _Step("listen for DNS queries on the program's loopback", _NO_REMEDY):
+            routes = _add_hairpin_routes(route, index, list(dict.fromkeys([*plan.addresses, *engine])))
+    with _step("listen for DNS queries on the program's loopback", _NO_REMEDY):
         addresses = [address for address in _DNS_ADDRESSES if ipv6 or ":" not in address]
         if plan.engine is not None:
             addresses = [_DOCKER_DNS] if plan.owns_port_53 else [*addresses, _DOCKER_DNS]
         dns = [_bound_socket(address, _DNS_PORT, socket.SOCK_DGRAM) for address in addresses]
-    return ProgramNamespace(end.kind, end.fd, end.ifindex, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
+    return ProgramNamespace(kind, device_fd, index, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 
 
 def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
@@ -197,19 +180,13 @@ def remedy(error: OSError, otherwise: str) -> str:
     return "raise the limit of open files (`ulimit -n`)" if error.errno == errno.EMFILE else otherwise
 
 
-class _Step:
-    """A context manager that turns an OSError into a SetupError that names the step and the remedy."""
-
-    def __init__(self, action: str, remedy: str) -> None:
-        self._action, self._remedy = action, remedy
-
-    def __enter__(self) -> None:
-        pass
-
-    def __exit__(self, _type: object, error: BaseException | None, _trace: object) -> None:
-        if isinstance(error, OSError):
-            reason, advice = error.strerror or str(error), remedy(error, self._remedy)
-            raise SetupError(error.errno, f"cannot {self._action} ({reason}): {advice}") from None
+@contextmanager
+def _step(action: str, advice: str) -> Iterator[None]:
+    """Turn an OSError in the block into a SetupError that names the step and the remedy."""
+    try:
+        yield
+    except OSError as error:
+        raise SetupError(error.errno, f"cannot {action} ({error.strerror or error}): {remedy(error, advice)}") from None
 
 
 def _bring_up_loopback(route: netlink.Requests, index: int) -> None:
@@ -232,13 +209,11 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         source = "127.0.0.1"
         route.ask(netlink.ipv4_settings_message(index, route_localnet=1))
     if plan.as_engine:
-        engine_addresses.update(route, index, (), engine)
+        update_engine_addresses(route, index, (), engine)
         if plan.gateway:
-            engine_addresses.set_gateway(route, index, plan.gateway)
+            set_engine_gateway(route, index, plan.gateway)
     # Multicast and broadcast are unsupported. Sending fails immediately with ENETUNREACH, as on a host with no route.
-    messages = [
-        *(netlink.no_route_message(socket.AF_INET, *group) for group in _MULTICAST_V4),
-    ]
+    messages = [netlink.no_route_message(socket.AF_INET, *group) for group in _MULTICAST_V4]
     if not plan.as_engine:
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
@@ -251,10 +226,39 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         messages.append(netlink.no_route_message(socket.AF_INET6, _MULTICAST_V6, 8))
     route.ask(*messages)
     if not plan.as_engine:
-        engine_addresses.update(route, index, (), engine)
+        update_engine_addresses(route, index, (), engine)
     if ipv6:
         with suppress(OSError):  # a kernel without multicast has no such route
             route.ask(netlink.no_multicast_message(index))
+
+
+def update_engine_addresses(
+    route: netlink.Requests, index: int, old: Collection[AddressWithPrefix], new: Collection[AddressWithPrefix]
+) -> None:
+    """Change a container's addresses on the device `index`, so that its program can bind them. Raises OSError."""
+    for address, prefix in old:
+        if (address, prefix) not in new:
+            _try_change(route, netlink.delete_address_message(index, address, prefix))
+    for address, prefix in new:
+        if (address, prefix) not in old:
+            for message in _address_messages(index, address, prefix=prefix):
+                _try_change(route, message)
+    if any(":" not in address for address, _ in new):  # the kernel deletes the route with a device's last address
+        _try_change(route, netlink.default_route_message(index, socket.AF_INET))
+
+
+def set_engine_gateway(route: netlink.Requests, index: int, gateway: str) -> None:
+    """Set the engine's gateway. Scripts use it to find the host, and the kernel to pick the default source address."""
+    route.ask(netlink.gateway_message(index, gateway))
+
+
+def _try_change(route: netlink.Requests, message: netlink.Message) -> None:
+    try:
+        route.ask(message)
+    except OSError as error:
+        # The change was already made, or the container has disabled IPv6.
+        if error.errno not in (errno.EEXIST, errno.EADDRNOTAVAIL, errno.EACCES, errno.EOPNOTSUPP):
+            raise
 
 
 def _add_hairpin_routes(route: netlink.RouteSocket, index: int, addresses: list[str]) -> list[int]:
@@ -265,7 +269,7 @@ def _add_hairpin_routes(route: netlink.RouteSocket, index: int, addresses: list[
     try:
         route.ask(*_hairpin_messages(index, addresses))
         # Netlink cannot set this one. Only strict filtering (1) drops those datagrams.
-        _write_sysctl(_RP_FILTER, "0", needed=_read_sysctl(_RP_FILTER).strip() == "1")
+        _write_sysctl(_RP_FILTER, "0", needed=namespace.sysctl(_RP_FILTER) == "1")
     except OSError:
         return []
     return [netlink.RouteSocket().detach()]
@@ -276,8 +280,8 @@ def _hairpin_messages(index: int, addresses: list[str]) -> list[netlink.Message]
     return [settings, *rules.routes(index, ["127.0.0.1", *addresses])]
 
 
-def _address_messages(index: int, address: str, *, deprecated: bool = False) -> list[netlink.Message]:
-    messages = [netlink.address_message(index, address, deprecated=deprecated)]
+def _address_messages(index: int, address: str, *, deprecated: bool = False, prefix: int = 0) -> list[netlink.Message]:
+    messages = [netlink.address_message(index, address, deprecated=deprecated, prefix=prefix)]
     if ":" in address:
         messages.append(netlink.local_route_message(index, address))
     return messages
@@ -306,14 +310,6 @@ def _bound_socket(address: str, port: int, kind: int) -> int:
         if kind == socket.SOCK_STREAM:
             sock.listen(_BACKLOG)
         return sock.detach()
-
-
-def _read_sysctl(name: str) -> str:
-    try:
-        with open("/proc/sys/" + name) as file:
-            return file.read()
-    except OSError:
-        return ""
 
 
 def _write_sysctl(name: str, value: str, *, needed: bool = True) -> None:

@@ -41,9 +41,8 @@ def find() -> frozenset[str] | None:
                 try:
                     signal.signal(signal.SIGALRM, signal.SIG_DFL)
                     signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
-                    os.write(
-                        write_fd, f"{' '.join(_intercepted_calls()) if _listener_exists() else _NO_LISTENER}\n".encode()
-                    )
+                    answer = " ".join(_intercepted_calls()) if _listener_exists() else _NO_LISTENER
+                    os.write(write_fd, f"{answer}\n".encode())
                 finally:
                     os._exit(0)
         finally:
@@ -72,17 +71,12 @@ def _listener_exists() -> bool:
 def _intercepted_calls() -> list[str]:
     """Return the calls that the outer listener intercepts.
 
-    A TRACE or NOTIFY verdict that no process serves fails a call with ENOSYS, unless an outer filter has a stronger
-    verdict. Only a listener's is stronger than TRACE but not stronger than our NOTIFY. Outer denials thus stay in
-    force.
+    Each call is made under two filters of ours that no process serves, so it fails with ENOSYS unless an outer filter
+    has a stronger verdict. Only a listener beats the first (TRACE) but not the second (NOTIFY); a denial beats both.
     """
     _install_verdict(classic.TRACE)
-    outranked = [
-        (name, arguments)
-        for name in _CALLS
-        for arguments in _sample_arguments(name)
-        if not _our_verdict_wins(name, arguments)
-    ]
+    samples = ((name, arguments) for name in _CALLS for arguments in _sample_arguments(name))
+    outranked = [(name, arguments) for name, arguments in samples if not _our_verdict_wins(name, arguments)]
     _install_verdict(classic.NOTIFY)
     return sorted({name for name, arguments in outranked if _our_verdict_wins(name, arguments)})
 

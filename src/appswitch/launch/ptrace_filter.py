@@ -1,4 +1,4 @@
-"""Builds the seccomp filter for the ptrace generator, in which a tracer process takes the place of a seccomp listener.
+"""Builds the seccomp filter for `--generator ptrace`, in which a tracer process takes the place of a seccomp listener.
 
 The kernel applies the strongest verdict of all filters: TRAP, then a listener's, then TRACE. Calls that an outer
 listener intercepts therefore need TRAP, whose SIGSYS the tracer catches. All others get TRACE, which needs no signal.
@@ -25,15 +25,15 @@ _CLONE_UNTRACED = 0x00800000
 _SET_MODE_FILTER = 1
 
 
-def build(outranked: Collection[str]) -> bytes:
-    """Return the filter. `outranked` names the calls that an outer listener intercepts."""
+def build(intercepted: Collection[str]) -> bytes:
+    """Return the filter. `intercepted` names the calls that an outer listener intercepts."""
     asm = classic.FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, no="main-filter")
     asm.load_nr()
     for name in ("clone", "clone3", "seccomp"):
         asm.jump_equal(NUMBERS[name], yes=name)
-    for name in sorted({*outranked} - {"listen"}):  # listen() never proceeds: it could open a port of the host
+    for name in sorted({*intercepted} - {"listen"}):  # listen() never proceeds: it could open a port of the host
         asm.jump_equal(NUMBERS[name], yes="ioctl" if name == "ioctl" else "mark")
     asm.jump("main-filter")
 
@@ -53,8 +53,7 @@ def build(outranked: Collection[str]) -> bytes:
     asm.label("clone3")  # a filter cannot read its flags; C libraries fall back to clone()
     asm.fail(errno.ENOSYS)
 
-    # A seccomp listener of the program's own would do the same. Under the seccomp generator, the kernel gives EBUSY
-    # too.
+    # So would a seccomp listener of the program's own. Under `--generator seccomp`, the kernel also gives EBUSY.
     asm.label("seccomp")
     asm.load_arg(0)
     asm.jump_equal(_SET_MODE_FILTER, no="main-filter")
@@ -63,4 +62,4 @@ def build(outranked: Collection[str]) -> bytes:
     asm.fail(errno.EBUSY)
 
     asm.label("main-filter")
-    return asm.assemble() + filter.build(classic.TRACE, dict.fromkeys(outranked, classic.TRAP | SIGNAL_DATA))
+    return asm.assemble() + filter.build(classic.TRACE, dict.fromkeys(intercepted, classic.TRAP | SIGNAL_DATA))

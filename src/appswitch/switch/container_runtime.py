@@ -21,20 +21,18 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from appswitch.container import (
-    command_line,
     engine_networks,
     engines,
     files,
-    firewall,
     init,
     install,
     native,
     network,
     placement,
     podman,
+    runc,
     selinux,
     spec,
-    state,
 )
 from appswitch.container.facts import Facts
 from appswitch.container.options import ContainerOptions, decide, flags_to_labels
@@ -114,7 +112,7 @@ class _RuntimeCall:
         caller = Path(f"/proc/{self._pid}")
         if not self._pid or not (caller / "ns/pid").samefile("/proc/self/ns/pid"):
             raise Refusal("engine and switch are in different PID namespaces: start the switch beside the engine")
-        self._args = command_line.parse(os.fsdecode((caller / "cmdline").read_bytes()).split("\0")[1:-1])
+        self._args = runc.parse(os.fsdecode((caller / "cmdline").read_bytes()).split("\0")[1:-1])
         # Paths are the engine's, which may have a mount namespace of its own.
         os.chdir(caller / "cwd")
         podman.load_sqlite()  # now, because the engine's root may not have our Python
@@ -125,7 +123,7 @@ class _RuntimeCall:
         if self._args.command == "create":
             self._create(Path(self._args.bundle).absolute())
             return
-        bundle, pid = state.read(self._args, self._init.parent)
+        bundle, pid = runc.read_state(self._args, self._init.parent)
         config = self.config = _read(bundle / "config.json")
         document = json.loads((bundle / _NOTES_FILE).read_bytes())
         if document is None:  # `create` left this container to runc
@@ -184,7 +182,8 @@ class _RuntimeCall:
     def _mode(self, container_options: ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
-        firewalled = bool(path) and not on_host and firewall.exists(path or "", by_rules=facts.owner.startswith(POD))
+        in_pod = facts.owner.startswith(POD)
+        firewalled = bool(path) and not on_host and network.has_firewall(path or "", by_rules=in_pod)
         return native.decide(container_options, config, on_host=on_host, firewalled=firewalled)
 
     def _is_host_namespace(self, namespace: str) -> bool:
@@ -192,7 +191,7 @@ class _RuntimeCall:
 
     def _start_natively(self, mode: native.Mode, pid: int) -> None:
         if mode.firewalled and not self._is_host_namespace(f"/proc/{pid}/ns/net"):
-            firewall.mark(pid)
+            network.mark_firewalled(pid)
             with self._switch() as switch:
                 switch.request(ServeContainer(firewalled=network.sandbox_of(network.socket_in_namespace(pid))))
         self._warn(pid, mode.warning)

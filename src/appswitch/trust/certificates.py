@@ -167,6 +167,5 @@ def _name(text: str) -> x509.Name:
 
 
 def _builder(subject: x509.Name, issuer: x509.Name, key: bytes, serial: int) -> x509.CertificateBuilder:
-    return x509.CertificateBuilder(
-        issuer, subject, Ed25519PublicKey.from_public_bytes(key), serial, _NOT_BEFORE, _NOT_AFTER
-    )
+    public_key = Ed25519PublicKey.from_public_bytes(key)
+    return x509.CertificateBuilder(issuer, subject, public_key, serial, _NOT_BEFORE, _NOT_AFTER)

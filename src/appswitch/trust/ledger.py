@@ -48,7 +48,7 @@ class HostEndpoint(NamedTuple):
 class _Entry(NamedTuple):
     """A verified statement. Of two about the same subject, the one with the greater (rank, statement) wins."""
 
-    rank: int  # minus the serial, the endpoint's number, the stage, or whether an admin signed the removal
+    rank: int  # by kind: the negated serial, the endpoint's number, the stage, or 1 for a removal by an admin
     statement: bytes
     value: Any
 
@@ -58,9 +58,8 @@ class Ledger:
 
     def __init__(self, authority: Authority) -> None:
         self.authority = authority
-        self._entries: dict[bytes, dict[bytes, _Entry]] = {
-            kind: {} for kind in (_CERTIFICATE, _REMOVAL, _ENDPOINT, _STAGE)
-        }
+        #: By kind, then by subject: a host's key, or b"" for the stage.
+        self._entries: dict[bytes, dict[bytes, _Entry]] = {_CERTIFICATE: {}, _REMOVAL: {}, _ENDPOINT: {}, _STAGE: {}}
         #: The current statements, by id.
         self.statements: dict[bytes, bytes] = {}
         self._members: dict[str, CertifiedHost] | None = None
@@ -119,9 +118,8 @@ class Ledger:
 
     def burned_tokens(self) -> set[str]:
         """Return the ids of the tokens that are compromised, because an admin removed a host that joined with them."""
-        return {
-            self._entries[_CERTIFICATE][key].value.token for key, entry in self._entries[_REMOVAL].items() if entry.rank
-        }
+        removed_by_admin = (key for key, entry in self._entries[_REMOVAL].items() if entry.rank)
+        return {self._entries[_CERTIFICATE][key].value.token for key in removed_by_admin}
 
     def merge(self, statements: Iterable[bytes]) -> tuple[bool, int]:
         """Add statements, certificates first. Return whether any was new, and how many were refused."""
@@ -141,7 +139,7 @@ class Ledger:
         kind = statement[:1]
         before = self._entries[kind].get(subject)
         if before is not None:
-            if before[:2] > entry[:2]:
+            if (before.rank, before.statement) > (entry.rank, entry.statement):
                 return False
             del self.statements[id_of(before.statement)]
         self._entries[kind][subject], self.statements[id_of(statement)] = entry, statement

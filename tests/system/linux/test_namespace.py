@@ -190,7 +190,7 @@ def plan_for(case: Case, folder: str, addresses: list[str]) -> namespace_setup.N
         addresses=addresses,
         nameserver=RESOLVER,
         resolv_conf=folder + "/resolv.conf",
-        aside=folder + "/aside",
+        private_dir=folder + "/aside",
     )
 
 

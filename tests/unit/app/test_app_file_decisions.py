@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.app import logs
-from appswitch.app.file import app_toml, env_file, loader, naming, planner
+from appswitch.app.file import app_toml, loader, planner, procfile
 from appswitch.app.file.document import FileError, shell_command
 from appswitch.app.plan import needed
 from appswitch.control.errors import SwitchError
@@ -27,7 +27,7 @@ def load(tmp_path, monkeypatch):
             if content is not None:
                 (folder / path).write_bytes(content if isinstance(content, bytes) else content.encode())
         monkeypatch.chdir(folder)
-        return loader.load(naming.find_file(folder), name, {"HOME": "/home/user"})
+        return loader.load(loader.find_file(folder), name, {"HOME": "/home/user"})
 
     return load
 
@@ -147,7 +147,7 @@ def test_files_mean_the_same_however_they_were_saved(load, encoding, newline):
 
 def test_expansion_in_a_dotenv_is_bounded():
     with pytest.raises(FileError, match="longer than"):
-        env_file.parse(".env", "A=xxxxxxxx\n" + "A=${A}${A}${A}${A}\n" * 40, {})
+        procfile.parse_env(".env", "A=xxxxxxxx\n" + "A=${A}${A}${A}${A}\n" * 40, {})
 
 
 def test_every_option_of_run_and_the_order_of_variables(load, tmp_path):
@@ -202,20 +202,20 @@ def test_names_of_folders_and_worktrees(tmp_path):
     nested = _worktree(main / ".git", main / ".worktrees/fix", "fix")
     (nested / "lib").mkdir()
     (nested / "lib/.git").write_text(f"gitdir: {main}/.git/modules/lib\n")
-    assert naming.checkout(main) == ("my-shop-v2", "")
-    assert naming.checkout(nested) == ("my-shop-v2", "fix")
-    assert naming.checkout(nested / "lib") == ("lib", "fix")
-    assert naming.checkout(_worktree(main / ".git", tmp_path / "other/fix", "fix1")) == ("my-shop-v2", "fix1")
-    assert naming.checkout(_worktree(tmp_path / "bare.git", tmp_path / "main", "main")) == ("bare", "main")
-    assert naming.checkout(tmp_path / "2024").folder == "app-2024"
+    assert loader.checkout(main) == ("my-shop-v2", "")
+    assert loader.checkout(nested) == ("my-shop-v2", "fix")
+    assert loader.checkout(nested / "lib") == ("lib", "fix")
+    assert loader.checkout(_worktree(main / ".git", tmp_path / "other/fix", "fix1")) == ("my-shop-v2", "fix1")
+    assert loader.checkout(_worktree(tmp_path / "bare.git", tmp_path / "main", "main")) == ("bare", "main")
+    assert loader.checkout(tmp_path / "2024").name == "app-2024"
     (main / "app.toml").touch()
     (tmp_path / "app.toml").touch()
     (main / "docs").mkdir()
-    assert naming.find_file(main / "docs") == main / "app.toml"
-    assert naming.find_file(nested) is naming.find_file(tmp_path / "other") is None
+    assert loader.find_file(main / "docs") == main / "app.toml"
+    assert loader.find_file(nested) is loader.find_file(tmp_path / "other") is None
     if os.geteuid() == 0:
         os.chown(main / "app.toml", 4711, 4711)
-        assert naming.find_file(main / "docs") is None
+        assert loader.find_file(main / "docs") is None
 
 
 @given(st.dictionaries(st.sampled_from("abcdef"), st.lists(st.sampled_from("abcdef"), max_size=2), min_size=1))
@@ -225,7 +225,7 @@ def test_a_plan_has_each_part_after_its_needs_or_is_refused(graph):
     is_valid = all(name not in needed(graph, [name]) and {*graph[name]} <= graph.keys() for name in graph)
     order = None
     with contextlib.suppress(FileError):
-        order = list(planner.build(source, "/app.toml", "shop").parts)
+        order = list(planner.Planner(source, "/app.toml", "shop").plan().parts)
     assert (order is not None) == is_valid
     assert not order or all(order.index(need) < order.index(name) for name in graph for need in graph[name])
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.container import command_line, engines, init, options, spec
+from appswitch.container import engines, init, options, runc, spec
 from appswitch.container.facts import Facts
 from appswitch.model.identity import Refusal
 
@@ -103,7 +103,7 @@ def test_the_program_that_a_container_gets_cannot_be_written(tmp_path: Path) -> 
 @pytest.mark.parametrize("line", ["exec id sh", "exec id", "create", "create --preserve-fds x id"])
 def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
     with pytest.raises(Refusal):
-        command_line.parse(line.split())
+        runc.parse(line.split())
 
 
 def test_the_limit_of_single_ports() -> None:

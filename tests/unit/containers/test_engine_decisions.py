@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from appswitch.container import bolt, bridges, command_line, compose, engine_networks, engines, selinux, spec
-from appswitch.container.docker_networks import DockerNetwork
+from appswitch.container import bolt, engine_networks, engines, runc, selinux, spec
+from appswitch.container.docker import DockerNetwork
 from appswitch.container.facts import Facts
 from appswitch.container.options import decide
 from appswitch.model.containers.container import Attachment
@@ -83,10 +83,10 @@ def test_a_container_of_dockers_does_not_run_without_its_labels() -> None:
 def test_only_compose_gives_project_and_service(given: dict, of_image: dict, expected: tuple) -> None:
     image = {COMPOSE + key: value for key, value in (of_image | {"project": "shop", "service": "db"}).items()}
     labels = image | {COMPOSE + key: value for key, value in given.items()}
-    found = compose.with_project(Facts("own", {}, labels, image))
+    found = engines.with_compose_project(Facts("own", {}, labels, image))
     assert (found.name, found.owner, found.project) == expected
     with pytest.raises(Refusal, match="may be the image's"):
-        compose.with_project(Facts("shop-db-1", {}, labels, None))
+        engines.with_compose_project(Facts("shop-db-1", {}, labels, None))
 
 
 def test_annotations_make_a_pod_only_in_the_kubelets_namespace() -> None:
@@ -147,7 +147,7 @@ def test_dockers_drivers(networks: list[DockerNetwork], expected: dict[str, Any]
 def test_names_of_networks_are_distinct_tag_values_and_none_takes_a_reserved_one() -> None:
     names = ["a b", "a,b", "a-b", "é" * 300, "pods", "podman"]
     found = [engine_networks.on_docker(ADDRESS, [network(name)]).network for name in names]
-    found.append(engine_networks.on_bridge(ADDRESS, bridges.BridgePort("veth", "bridge"), {}, "").network)
+    found.append(engine_networks.on_bridge(ADDRESS, engine_networks.BridgePort("veth", "bridge"), {}, "").network)
     assert len(check_tags(f"network={name}" for name in found)) == len(found)
     assert not {"pods", "podman", "bridge"} & set(found)
 
@@ -155,7 +155,7 @@ def test_names_of_networks_are_distinct_tag_values_and_none_takes_a_reserved_one
 @pytest.mark.parametrize("line", ["exec id sh", "exec id", "create", "create --preserve-fds x id"])
 def test_a_command_line_that_no_engine_makes_is_refused(line: str) -> None:
     with pytest.raises(Refusal):
-        command_line.parse(line.split())
+        runc.parse(line.split())
 
 
 @pytest.mark.parametrize(

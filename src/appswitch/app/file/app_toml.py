@@ -1,4 +1,4 @@
-"""Parses and validates app.toml (docs/apps.md). Every error names its line. Pure."""
+"""Parses and validates app.toml (docs/apps.md). Every error names its line. This module does no I/O."""
 
 from __future__ import annotations
 
@@ -10,17 +10,7 @@ from collections.abc import Callable, Collection
 from typing import Any
 
 from appswitch.app.file import document
-from appswitch.app.file.document import (
-    EXTERNAL,
-    INCLUDE,
-    ONCE,
-    RUN,
-    AppEntry,
-    AppFile,
-    FileError,
-    check_value,
-    format_value,
-)
+from appswitch.app.file.document import EXTERNAL, INCLUDE, ONCE, RUN, AppEntry, AppFile, FileError, format_value
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.policy.document.positions import Positions
 from appswitch.model.program_spec import FIELDS, Repeated
@@ -98,9 +88,8 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
         case "env", _:
             app_file.env = _convert("env", _to_environment, value)
         case "name" | "ip" | "strict", _:
-            raise ValueError(
-                f"{key} takes {'true or false' if key == 'strict' else 'a string'}, not {format_value(value)}"
-            )
+            expected = "true or false" if key == "strict" else "a string"
+            raise ValueError(f"{key} takes {expected}, not {format_value(value)}")
         case _, [dict(), *_]:
             raise ValueError(f"a part is a table with single brackets: write [{key[:80]}]")
         case _ if key in _PART_KEYS:
@@ -151,7 +140,7 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
         raise ValueError("does not apply to a step that runs once: remove it, or use run")
     match key, value:
         case "run" | "once", str(text) if text.strip():
-            entry.command = document.shell_command(check_value(text))
+            entry.command = document.shell_command(document.check_value(text))
         case "run" | "once", [str(program), *_] as argv if program:
             entry.command = _to_strings(argv)
         case "run" | "once", _:
@@ -159,7 +148,7 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
         case "app", {"name": str(name), **rest} if not rest:
             entry.target = check_name(name)
         case "app", str(target) if target:
-            entry.target = check_value(target)
+            entry.target = document.check_value(target)
         case "app", _:
             raise ValueError(f'takes a path, or {{ name = "NAME" }}, not {format_value(value)}')
         case "needs", _:
@@ -195,7 +184,7 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
 def _to_string(value: object) -> str:
     if isinstance(value, bool) or not isinstance(value, str | int | float):
         raise ValueError(f"takes a string or a number, not {format_value(value)}")
-    return check_value(str(value))
+    return document.check_value(str(value))
 
 
 def _to_strings(value: object) -> list[str]:
@@ -223,9 +212,8 @@ def _unknown_part_key_message(part: str, key: str, value: object) -> str:
 
 
 def _unknown_key_message(key: str, known: Collection[str]) -> str:
-    candidates = {spelling: our_key for spelling, our_key in _SYNONYMS.items() if our_key in known} | {
-        spelling: spelling for spelling in known
-    }
+    candidates = {synonym: our_key for synonym, our_key in _SYNONYMS.items() if our_key in known}
+    candidates |= {our_key: our_key for our_key in known}
     similar = similar_names(key[:80].lower().replace("_", "-"), candidates)
     hint = f"did you mean {candidates[similar[0]]}?" if similar else f"the keys here are {', '.join(known)}"
     return f"unknown key {format_value(key)}: {hint}"

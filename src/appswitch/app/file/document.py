@@ -108,9 +108,7 @@ def check_value(text: str) -> str:
 
 
 def shell_command(text: str) -> list[str]:
-    """Return the argv for a command line. A shell is used only if needed, so that signals reach the command
-    directly.
-    """
+    """Return the argv for a command line. A shell is used only if needed, so that signals reach the command itself."""
     argv = text.split()
     if _PLAIN_COMMAND.fullmatch(text.strip()) and not _SHELL_BUILTINS.fullmatch(argv[0]):
         return argv

@@ -1,7 +1,8 @@
-"""Turns a tree of application files into a plan. Pure.
+"""Turns a tree of application files into a plan. This module does no I/O.
 
-It gives each part a virtual host (a name with its own IP), links (aliases for the other parts' hosts), a position in
-the start order and, under `strict`, the tags that limit what it may reach.
+It gives each part (an entry of a file) a virtual host (a name with its own IP), links (aliases for the other parts'
+hosts), a position in the start order and, under `strict`, the tags that limit what it may connect to. It checks each
+part's options as the switch will, so that a mistake is reported with its line before anything starts.
 """
 
 from __future__ import annotations
@@ -12,7 +13,6 @@ from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
-from appswitch.app.file import run_options
 from appswitch.app.file.document import (
     AUTO,
     COMMAND_PART,
@@ -30,10 +30,14 @@ from appswitch.app.plan import Part, Plan, digest, identity_options, link_option
 from appswitch.model import app_tags
 from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
+from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
+from appswitch.switch.program_request import check_request
 from appswitch.text.similar import similar_names
 
-#: The maximum length of a host name. It leaves space for a part's name in a tag, and for a marker's name.
+#: The maximum length of a host name. It leaves space for a part's name in a tag, and in `Part.marker`.
 MAX_NAME_LENGTH = 128
+#: The values of options of `appswitch run`, by name without `--`.
+Options = dict[str, list[str]]
 
 
 class Source(NamedTuple):
@@ -50,8 +54,8 @@ class Source(NamedTuple):
 class _Scope(NamedTuple):
     """A file in the include tree, with what it inherits from the entries that include it.
 
-    `prefix` is prepended to its parts' keys. `reach` lists what it may reach outside itself, and is None unless an
-    including file is strict.
+    `prefix` is prepended to its parts' keys. `outside_targets` lists what it may connect to outside itself, and is None
+    unless an including file is strict.
     """
 
     source: Source
@@ -60,7 +64,7 @@ class _Scope(NamedTuple):
     needs: list[str]
     env: dict[str, str]
     links: dict[str, str]
-    reach: list[str] | None
+    outside_targets: list[str] | None
 
     @property
     def entries(self) -> dict[str, AppEntry]:
@@ -79,23 +83,19 @@ class _Scope(NamedTuple):
         return f"{self.host_of(entry)}/{entry.name if entry.kind in (RUN, ONCE) else '*'}"
 
 
-def build(source: Source, file: str, name: str) -> Plan:
-    """Return the plan for running `source` under `name`. Raises FileError if the files are inconsistent."""
-    return _Planner(source, file, name).plan()
-
-
-class _Planner:
-    """Collects the parts of a file and of its includes."""
+class Planner:
+    """Collects the parts of a file and of its includes, for running `source` under `name`."""
 
     def __init__(self, source: Source, file: str, name: str) -> None:
-        self._root = _Scope(source, name, "", [], {}, {}, None)
+        self._root = _Scope(source, name, prefix="", needs=[], env={}, links={}, outside_targets=None)
         self._file, self._digest = file, digest(file, name)
         self._parts: dict[str, Part] = {}
         self._addresses: dict[bytes, str] = {}
-        #: Maps the host names of the main checkout to this copy's, so that they also work in a worktree.
+        #: Maps the host names of the main checkout to those under `name`, so that they also work in a git worktree.
         self._copy_hosts = {host.removesuffix(name) + source.name: host for host in _hosts(self._root)}
 
     def plan(self) -> Plan:
+        """Return the plan. Raises FileError if the files are inconsistent."""
         root, source = self._root, self._root.source
         self._add_file(root)
         needed = {key for part in self._parts.values() for key in part.needs}
@@ -109,9 +109,8 @@ class _Planner:
     def _add_file(self, scope: _Scope) -> list[str]:
         """Add the parts of a file and of its includes, and return their keys."""
         document, links = scope.source.document, self._links(scope)
-        self._check_host(
-            scope.host, document.ip, document.path, document.lines.get("name", 1), document.lines.get("ip")
-        )
+        name_line, ip_line = document.lines.get("name", 1), document.lines.get("ip")
+        self._check_host(scope.host, document.ip, document.path, name_line, ip_line)
         keys: dict[str, list[str]] = {}
         for entry in _dependency_order(document):
             needs = list(dict.fromkeys([*scope.needs, *(key for name in entry.needs for key in keys[name])]))
@@ -124,13 +123,13 @@ class _Planner:
 
     def _check_host(self, host: str, ip: str | None, path: str, line: int, ip_line: int | None) -> None:
         try:
-            if len(check_name(host)) > MAX_NAME_LENGTH:
-                raise Refusal(
-                    f"the name {host} is longer than {MAX_NAME_LENGTH} characters: shorten it, or nest less deeply"
-                )
+            length = len(check_name(host))
         except Refusal as refusal:
             raise FileError(path, line, str(refusal)) from None
-        with suppress(ValueError):  # run_options reports an invalid address
+        if length > MAX_NAME_LENGTH:
+            reason = f"the name {host} is longer than {MAX_NAME_LENGTH} characters: shorten it, or nest less deeply"
+            raise FileError(path, line, reason)
+        with suppress(ValueError):  # `_run_arguments` reports an invalid address
             if ip and (other := self._addresses.setdefault(pack(ip), host)) != host:
                 raise FileError(path, ip_line or line, f"{other} already has the address {ip}: choose another")
 
@@ -153,14 +152,14 @@ class _Planner:
         if entry.kind != EXTERNAL:
             ip = options.get("ip", [None])[0]
             self._check_host(host, ip, document.path, entry.line_of("name"), entry.lines.get("ip"))
-        if "hostname" in options and scope.host != self._root.source.name:  # each copy needs a unique hostname
+        if "hostname" in options and scope.host != self._root.source.name:  # each worktree needs its own
             options["hostname"] = [f"{options['hostname'][0]}.{scope.host}"]
         explicit_aliases = {link.partition("=")[0].lower() for link in options.get("link", ())}
         links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
-        arguments = [] if entry.kind == EXTERNAL else run_options.arguments(document.path, entry, options, tags, links)
+        arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)
         published = [*options.get("open", ()), *options.get("expose", ())]
         ports = [int(re.findall(r"\d+", text)[-1]) for text in published]
         is_server = ports or any(entry.name in other.needs for other in scope.entries.values())
@@ -189,13 +188,13 @@ class _Planner:
 def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
     """Return the scope of the file that `entry` includes."""
     dependencies = [scope.entries[name] for name in entry.needs if name in scope.entries]
-    reach = None
-    if scope.source.document.strict or scope.reach is not None:
-        reach = [scope.target(other) for other in dependencies if other.kind != ONCE]
-        reach += [] if scope.source.document.strict else scope.reach or []
+    targets = None
+    if scope.source.document.strict or scope.outside_targets is not None:
+        targets = [scope.target(other) for other in dependencies if other.kind != ONCE]
+        targets += [] if scope.source.document.strict else scope.outside_targets or []
     links = scope.links | {other.name: scope.host_of(other) for other in dependencies if other.kind != ONCE}
     source, prefix = scope.source.included[entry.name], f"{scope.prefix}{entry.name}/"
-    return _Scope(source, scope.host_of(entry), prefix, needs, entry.env | scope.env, links, reach)
+    return _Scope(source, scope.host_of(entry), prefix, needs, entry.env | scope.env, links, targets)
 
 
 def _hosts(scope: _Scope) -> Iterator[str]:
@@ -213,9 +212,10 @@ def _reachable_targets(scope: _Scope, entry: AppEntry) -> list[str]:
     if scope.source.document.strict:
         dependencies = [scope.entries[name] for name in entry.needs]
         return [scope.target(other) for other in (entry, *dependencies) if other is entry or other.kind != ONCE]
-    if scope.reach is None:
+    if scope.outside_targets is None:
         return []
-    return [f"{scope.host}/*", *(f"{scope.host_of(other)}/*" for other in scope.entries.values()), *scope.reach]
+    hosts = [scope.host, *(scope.host_of(other) for other in scope.entries.values())]
+    return [*(f"{host}/*" for host in hosts), *scope.outside_targets]
 
 
 def _valid_links(links: dict[str, str]) -> dict[str, str]:
@@ -257,3 +257,43 @@ def _dependency_order(document: AppFile) -> list[AppEntry]:
         order += sorted((entries[name] for name in ready), key=lambda entry: entry.line)
         sorter.done(*ready)
     return order
+
+
+def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str], links: dict[str, str]) -> list[str]:
+    """Return the arguments of `appswitch run` for an entry. Raises FileError if the switch would refuse them.
+
+    `tags` are the tags that make the program a part. `links` are validated too, but are not in the result.
+    """
+    for tag in options.get("tag", ()):
+        if (key := tag.partition("=")[0]) in app_tags.KEYS:
+            raise FileError(path, entry.line_of("tag"), f"the tag {key} is set by AppSwitch: choose another key")
+    if problem := _refusal_message(options):
+        # Not every message names its option, so find the key whose removal changes the message.
+        keys = [*(key for key in entry.options if problem.startswith(f"--{key} ")), *entry.options]
+        causes = (key for key in keys if _refusal_message(_without(options, key)) != problem)
+        raise FileError(path, entry.line_of(next(causes, "")), re.sub(r"(?<![\w'-])--(?=[a-z])", "", problem))
+    options = options | {"tag": [*options.get("tag", ()), *tags]}
+    if problem := _refusal_message(options | {"tag": [*options["tag"], f"{app_tags.MANAGED}=true"]}):
+        reason = f"[{entry.name}] has too many tags, and with strict each of its needs is one ({problem})"
+        raise FileError(path, entry.line_of("needs"), reason)
+    if problem := _refusal_message(options | {"link": [*options.get("link", ()), *map("=".join, links.items())]}):
+        raise FileError(path, entry.line, f"the application has too many parts with long names ({problem})")
+    return [f"--{key}={value}" for key, values in options.items() for value in values]
+
+
+def _without(options: Options, key: str) -> Options:
+    return {"name": ["app"]} | {other: values for other, values in options.items() if other != key}
+
+
+def _refusal_message(options: Options) -> str | None:
+    """Return the message with which the switch would refuse these options, or None."""
+    values = {
+        field: options[field.option] if isinstance(field, Repeated) else options[field.option][0]
+        for field in FIELDS
+        if field.option in options
+    }
+    try:
+        check_request(ProgramSpec(values).request())
+    except Refusal as refusal:
+        return str(refusal)
+    return None

@@ -1,4 +1,7 @@
-"""The runner's side of a connection from an `appswitch app` command. A command that does not read blocks nothing."""
+"""One connection from an `appswitch app` command to an application's background process (the *runner*).
+
+Output is queued, so a command that does not read blocks nothing. `server.py` describes the protocol.
+"""
 
 from __future__ import annotations
 
@@ -42,6 +45,7 @@ class CommandConnection:
         loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
 
     def send_lines(self, key: str, lines: list[LogLine]) -> None:
+        """Send a part's output, if the command follows it. The runner's own messages go to every command."""
         if not self.answered or not (lines[0].is_note or self.follows is None or key in self.follows):
             return
         if len(self._backlog) > _MAX_BACKLOG:

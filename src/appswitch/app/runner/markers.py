@@ -1,5 +1,6 @@
-"""Runs markers: idle programs that only hold a name, which tells other hosts that a part without a listener is
-ready.
+"""Runs *markers*: idle programs that only hold a name, to tell other hosts that a part without a listener is ready.
+
+A *part* is one entry of app.toml. `copy_digest` identifies the running application.
 """
 
 from __future__ import annotations
@@ -10,7 +11,7 @@ from collections.abc import Callable, Collection, Mapping
 from appswitch.app.command import run_command
 from appswitch.app.plan import MANAGED_OPTION, identity_options
 from appswitch.app.process_tree import STOP_TIMEOUT
-from appswitch.app.runner.child import PartProcess
+from appswitch.app.runner.instance import PartProcess
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.control.paths import RunDir
 from appswitch.linux.event_loop import EventLoop
@@ -22,7 +23,7 @@ _MIN_LIFETIME = 1.0
 
 
 class Markers:
-    """The markers of one runner. `note` logs a message; it takes a part's key, an instance's name and the text."""
+    """The markers of one runner. `report` logs a message; it takes a part's key, an instance's name and the text."""
 
     def __init__(
         self,
@@ -30,11 +31,11 @@ class Markers:
         run_dir: RunDir,
         copy_digest: str,
         stopper: Stopper,
-        note: Callable[[str, str, str], None],
+        report: Callable[[str, str, str], None],
         on_exit: Callable[[], None],
     ) -> None:
         self._loop, self._run_dir, self._copy_digest, self._stopper = loop, run_dir, copy_digest, stopper
-        self._note, self._on_exit = note, on_exit
+        self._report, self._on_exit = report, on_exit
         self.running: dict[str, PartProcess] = {}
         self._failed: set[str] = set()
 
@@ -56,11 +57,12 @@ class Markers:
                 self._stop(name)
 
     def _stop(self, name: str) -> None:
-        self._stopper.stops[self.running.pop(name)] = StopRequest("", None, (), STOP_TIMEOUT, is_cleanup=True)
+        request = StopRequest(key="", name=None, needs=(), timeout=STOP_TIMEOUT, is_cleanup=True)
+        self._stopper.stops[self.running.pop(name)] = request
 
     def _start(self, name: str, key: str, env: Mapping[str, str]) -> None:
         def warn(lines: list[str]) -> None:
-            self._note(key, key, f"warning: other hosts may not see the name {name}: {' '.join(lines)}")
+            self._report(key, key, f"warning: other hosts may not see the name {name}: {' '.join(lines)}")
 
         argv = run_command(self._run_dir, [*identity_options(name, self._copy_digest), MANAGED_OPTION], _COMMAND)
         try:

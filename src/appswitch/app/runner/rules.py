@@ -1,4 +1,4 @@
-"""Decides for an application's runner when a part may start, what its exit means, and when it restarts. Pure."""
+"""Decides when a part of an application (an entry of app.toml) may start, what its exit means, and when it restarts."""
 
 from __future__ import annotations
 
@@ -15,7 +15,9 @@ from appswitch.app.status import InstanceStatus
 #: Seconds. The restart delay doubles up to the maximum, and is reset after a part has run for STABLE_AFTER.
 _MIN_RESTART_DELAY, _MAX_RESTART_DELAY, STABLE_AFTER = 0.25, 30.0, 10.0
 #: A part that might never listen is ready after _IDLE_TIME seconds without CPU use, or at most _MAX_BUSY_TIME.
-_IDLE_TIME, _MAX_BUSY_TIME, SAMPLE_INTERVAL, _IDLE_TICKS = 1.5, 15.0, 0.25, 1
+_IDLE_TIME, _MAX_BUSY_TIME = 1.5, 15.0
+#: Its CPU use is sampled every SAMPLE_INTERVAL seconds. Up to _IDLE_TICKS clock ticks per sample count as no use.
+SAMPLE_INTERVAL, _IDLE_TICKS = 0.25, 1
 
 
 class WaitReason(NamedTuple):
@@ -29,9 +31,7 @@ class WaitReason(NamedTuple):
 def wait_for_needs(
     part: Part, parts: Mapping[str, Part], local: Mapping[str, Sequence[InstanceStatus]], observation: Observation
 ) -> WaitReason | None:
-    """Return why a part must wait for its dependencies, or None if it may start. `local` has this runner's
-    instances.
-    """
+    """Return why a part must wait for its dependencies, or None if it may start. `local` has our instances, by key."""
     waits, is_remote = [], False
     for need in (parts[key] for key in part.needs):
         rows = [row for row in local.get(need.key, ()) if row.state != status.STOPPED]
@@ -42,13 +42,8 @@ def wait_for_needs(
         elif status.unsettled(rows, [need.key]):
             waits.append(f"{need.key} {readiness.ready_condition(need)}")
         elif rows and not is_satisfied(need, rows):
-            reason = (
-                "is blocked"
-                if rows[0].state == status.BLOCKED
-                else "has failed"
-                if rows[0].has_failed
-                else "has exited"
-            )
+            outcome = "has failed" if rows[0].has_failed else "has exited"
+            reason = "is blocked" if rows[0].state == status.BLOCKED else outcome
             return WaitReason(status.BLOCKED, f"it needs {need.key}, which {reason}")
     if not waits:
         return None
@@ -58,10 +53,8 @@ def wait_for_needs(
 
 def is_satisfied(part: Part, rows: Sequence[InstanceStatus]) -> bool:
     """Return whether these instances of a part allow its dependents to start."""
-    accepted_states = (
-        (status.READY, status.DONE) if part.ready == LISTEN else (status.READY, status.DONE, status.EXITED)
-    )
-    return any(row.state in accepted_states for row in rows)
+    may_exit = part.ready != LISTEN
+    return any(row.state in (status.READY, status.DONE) or (may_exit and row.state == status.EXITED) for row in rows)
 
 
 def after_exit(part: Part, code: int, *, was_ready: bool, was_stopped: bool) -> tuple[str, str]:
@@ -85,9 +78,7 @@ def restart_delay(failures: int) -> float:
 
 
 def poll_interval(elapsed: float) -> float:
-    """Return the seconds until the next poll of the switch: a tenth of the time since the last change, within
-    limits.
-    """
+    """Return the seconds until the next poll of the switch: about a tenth of the time since the last change."""
     return min(max(elapsed / 10, 0.015), 0.5)
 
 
@@ -101,9 +92,8 @@ class CpuActivity(NamedTuple):
 
     def with_sample(self, now: float, ticks: int) -> CpuActivity:
         """Return the state after a new sample of the part's total CPU ticks."""
-        return CpuActivity(
-            self.started_at, now, now if abs(ticks - self.ticks) > _IDLE_TICKS else self.last_busy_at, ticks
-        )
+        was_busy = abs(ticks - self.ticks) > _IDLE_TICKS
+        return CpuActivity(self.started_at, now, now if was_busy else self.last_busy_at, ticks)
 
     @property
     def has_settled(self) -> bool:

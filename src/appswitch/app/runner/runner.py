@@ -1,7 +1,8 @@
-"""Keeps the parts of one running application in the requested state.
+"""Keeps the parts of one running application (the entries of its app.toml) in the requested state.
 
 `apply` and `stop` record what is wanted. `reconcile`, which `server.py` calls after events, then starts and stops
-processes, and polls the switch to learn which parts are ready.
+processes, and polls the switch to learn which parts are ready. A *marker* is an idle program that holds a name, to tell
+other hosts that a part is ready. A *distributed* application runs only some of its parts on this host.
 """
 
 from __future__ import annotations
@@ -20,8 +21,7 @@ from appswitch.app.plan import MANAGED_OPTION, Plan
 from appswitch.app.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.app.readiness import FIRST_EPHEMERAL_PORT, Observation, ObservedProgram
 from appswitch.app.runner import rules
-from appswitch.app.runner.child import PartProcess
-from appswitch.app.runner.instance import PartInstance
+from appswitch.app.runner.instance import PartInstance, PartProcess
 from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.stopper import Stopper, StopRequest
 from appswitch.app.status import InstanceStatus
@@ -47,8 +47,8 @@ class Runner:
         self._environment: Mapping[str, str] = {}
         self.distributed = False
         self._instances: dict[str, list[PartInstance]] = {}
-        self.stopper = Stopper(run_dir, plan.digest, self._note)
-        self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._note, self._mark_dirty)
+        self.stopper = Stopper(run_dir, plan.digest, self._report)
+        self._markers = Markers(loop, run_dir, plan.digest, self.stopper, self._report, self._mark_dirty)
         self._observation = Observation()
         self._changed_at = self._observe_at = 0.0
         self._waits_for_switch = self._is_switch_down = False
@@ -112,9 +112,7 @@ class Runner:
     # reconciliation ---------------------------------------------------------------------------------
 
     def reconcile(self) -> float | None:
-        """Handle exits and start or stop what is due. Return the seconds until the next call, or None to await an
-        event.
-        """
+        """Handle exits, and start or stop what is due. Return the seconds until the next call is due, if any is."""
         self.is_dirty = False
         exited = [inst for inst in self._all_instances() if inst.child and inst.child.exit_code is not None]
         if exited or (self._must_observe() and time.monotonic() >= self._observe_at):
@@ -177,13 +175,8 @@ class Runner:
             return
         pending = readiness.unmet_condition(part, program, self._observation)
         if pending is None or (part.ready == AUTO and not part.health and self._has_settled(instance, child)):
-            ports = sorted(
-                {
-                    listener.port
-                    for listener in self._observation.listeners_of(program)
-                    if readiness.serves(part, listener)
-                }
-            )
+            listeners = self._observation.listeners_of(program)
+            ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
             where = ", ".join(instance.status().urls) or (ports and f"port {', '.join(map(str, ports))}")
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             self._warn_of_udp(instance, program)
@@ -192,7 +185,7 @@ class Runner:
         if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
             instance.slow_start_reported = True
             hint = '; if it never does, set ready = "start"' if pending == "to listen" and part.is_needed else ""
-            self._note(part.key, instance.name, f"still {instance.detail}{hint}")
+            self._report(part.key, instance.name, f"still {instance.detail}{hint}")
 
     def _has_settled(self, instance: PartInstance, child: PartProcess) -> bool:
         now = time.monotonic()
@@ -206,37 +199,38 @@ class Runner:
     def _open_ports(self, instance: PartInstance, program: ObservedProgram) -> None:
         """Open every TCP port that the part listens on, because a Procfile does not say whether it uses $PORT."""
         part = instance.part
-        for port in sorted(
-            {listener.port for listener in self._observation.listeners_of(program) if listener.protocol == "tcp"}
-        ):
+        for port in self._ports_of(program, "tcp"):
             if port in instance.opened or (port >= FIRST_EPHEMERAL_PORT and str(port) != part.env.get("PORT")):
                 continue
             try:
                 client.request(self._run_dir, OpenPort(program=program.number, port=port))
             except client.Refused as refusal:
                 instance.opened[port] = False
-                self._note(part.key, instance.name, f"warning: port {port} is not open to browsers: {refusal}")
+                self._report(part.key, instance.name, f"warning: port {port} is not open to browsers: {refusal}")
             except SwitchError:
                 return  # retried at the next poll
             else:
                 instance.opened[port] = True
                 if instance.state == status.READY:
-                    self._note(part.key, instance.name, f"also at {instance.status().urls[-1]}")
+                    self._report(part.key, instance.name, f"also at {instance.status().urls[-1]}")
+
+    def _ports_of(self, program: ObservedProgram, protocol: str) -> list[int]:
+        return sorted({each.port for each in self._observation.listeners_of(program) if each.protocol == protocol})
 
     def _warn_of_shared_ports(self) -> None:
         for port, labels in rules.shared_ports(self._observation) - self._warned:
             self._warned.add((port, labels))
             if instance := next((inst for inst in self._all_instances() if inst.part.label in labels), None):
                 text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
-                self._note(instance.part.key, instance.name, text)
+                self._report(instance.part.key, instance.name, text)
 
     def _warn_of_udp(self, instance: PartInstance, program: ObservedProgram) -> None:
         part = instance.part
         is_shared = sum(other.host == part.host for other in self.plan.parts.values()) > 1
-        ports = {listener.port for listener in self._observation.listeners_of(program) if listener.protocol == "udp"}
+        ports = self._ports_of(program, "udp")
         if self.distributed and is_shared and ports and min(ports) < FIRST_EPHEMERAL_PORT:
             text = f"warning: parts on other hosts cannot reach its UDP port {min(ports)}: give it a name of its own"
-            self._note(part.key, instance.name, text)
+            self._report(part.key, instance.name, text)
 
     # starting and stopping --------------------------------------------------------------------------
 
@@ -261,9 +255,8 @@ class Runner:
                     self._set_state(instance, wait.state, wait.detail, text)
                 elif self._is_switch_down:
                     self._waits_for_switch = True
-                    self._set_state(
-                        instance, status.WAITING, "for the switch", "waiting for the switch: run `appswitch up`"
-                    )
+                    text = "waiting for the switch: run `appswitch up`"
+                    self._set_state(instance, status.WAITING, "for the switch", text)
                 elif launching >= _MAX_LAUNCHING:
                     instance.state = status.WAITING
                 else:
@@ -313,9 +306,8 @@ class Runner:
     def _stop(self, instance: PartInstance, timeout: float) -> None:
         if instance.child:
             part = instance.part
-            self.stopper.stops[instance.child] = StopRequest(
-                part.key, instance.name, part.needs, timeout, part.stop_signal
-            )
+            request = StopRequest(part.key, instance.name, part.needs, timeout, part.stop_signal)
+            self.stopper.stops[instance.child] = request
         if instance.state != status.FAILED:
             instance.child, instance.state, instance.detail = None, status.STOPPED, ""
 
@@ -342,13 +334,13 @@ class Runner:
 
     # output -----------------------------------------------------------------------------------------
 
-    def _set_state(self, instance: PartInstance, state: str, detail: str, note: str) -> None:
+    def _set_state(self, instance: PartInstance, state: str, detail: str, message: str) -> None:
         if (instance.state, instance.detail) != (state, detail):
             instance.state, instance.detail = state, detail
-            self._note(instance.part.key, instance.name, note)
+            self._report(instance.part.key, instance.name, message)
             self._mark_dirty()
 
-    def _note(self, key: str, name: str, text: str) -> None:
+    def _report(self, key: str, name: str, text: str) -> None:
         self._log(key, [LogLine(time.time(), name, text, is_note=True)])
 
     def _on_lines(self, instance: PartInstance, texts: list[str]) -> None:

@@ -38,15 +38,16 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
     with runner_end, state.listen() as listener, open(state.runner_log, "wb") as log:
         state.write(CopyRecord(plan.name, plan.file))
 
+        def serve() -> None:
+            _Server(state, plan, listener, runner_end).run()
+
         def detach() -> None:
             os.setsid()
             os.chdir("/")
             with open(os.devnull, "r+b") as null:
                 for source, target in ((null, 0), (null, 1), (log, 2)):
                     os.dup2(source.fileno(), target)
-            processes.fork(
-                "appswitch-app", lambda: _Server(state, plan, listener, runner_end).run(), inherited_fds, lambda: None
-            )
+            processes.fork("appswitch-app", serve, inherited_fds, lambda: None)
 
         inherited_fds = [lock, listener.fileno(), runner_end.fileno(), log.fileno()]
         intermediate_pid = processes.fork("appswitch-app", detach, inherited_fds, client_end.close)
@@ -172,7 +173,7 @@ class _Server:
             client.send_status(event)
 
     def _log(self, key: str, lines: list[LogLine]) -> None:
-        if lines[0].is_note:  # a note may quote a path or an error
+        if lines[0].is_note:  # the runner's own message may quote a path or an error
             lines = [line._replace(text=clean(line.text)) for line in lines]
         for client in self._clients:
             client.send_lines(key, lines)

@@ -1,4 +1,4 @@
-"""Stops the processes of an application's runner in order: each part stops after the parts that depend on it."""
+"""Stops the parts of an application (the entries of app.toml) in order: each stops after those that depend on it."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 from appswitch.app import leftovers, plan
 from appswitch.app.readiness import observe
-from appswitch.app.runner.child import PartProcess
+from appswitch.app.runner.instance import PartProcess
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import program_processes
@@ -21,7 +21,7 @@ _SIGKILL_HINT = ", because it did not exit in time: it may need another stop-sig
 class StopRequest(NamedTuple):
     """A request to stop one process tree.
 
-    `name` is the instance's name, or None for a marker. `is_cleanup` is true if the main process has already exited.
+    `name` is the instance's name, or None to log nothing. `is_cleanup` means that the main process has already exited.
     """
 
     key: str
@@ -33,10 +33,10 @@ class StopRequest(NamedTuple):
 
 
 class Stopper:
-    """Tracks the stops in progress. `note` logs a message; it takes a part's key, an instance's name and the text."""
+    """Tracks the stops in progress. `report` logs a message; it takes a part's key, an instance's name and the text."""
 
-    def __init__(self, run_dir: RunDir, copy_digest: str, note: Callable[[str, str, str], None]) -> None:
-        self._run_dir, self._copy_digest, self._note = run_dir, copy_digest, note
+    def __init__(self, run_dir: RunDir, copy_digest: str, report: Callable[[str, str, str], None]) -> None:
+        self._run_dir, self._copy_digest, self._report = run_dir, copy_digest, report
         self.stops: dict[PartProcess, StopRequest] = {}
         self._in_progress: set[PartProcess] = set()
         self.survivors: list[int] = []
@@ -76,10 +76,7 @@ class Stopper:
         if stop.name is None:
             return
         if tree.survivors:
-            self._note(stop.key, stop.name, f"cannot end the processes {', '.join(map(str, tree.survivors))}")
+            self._report(stop.key, stop.name, f"cannot end the processes {', '.join(map(str, tree.survivors))}")
         elif not stop.is_cleanup:
-            self._note(
-                stop.key,
-                stop.name,
-                f"stopped by SIGKILL{_SIGKILL_HINT if stop.timeout else ''}" if tree.was_killed else "stopped",
-            )
+            how = f" by SIGKILL{_SIGKILL_HINT if stop.timeout else ''}" if tree.was_killed else ""
+            self._report(stop.key, stop.name, f"stopped{how}")

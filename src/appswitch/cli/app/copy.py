@@ -10,7 +10,7 @@ import os
 from pathlib import Path
 
 from appswitch.app import session, state
-from appswitch.app.file import loader, naming
+from appswitch.app.file import loader
 from appswitch.app.plan import Plan
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.main import warn
@@ -145,7 +145,7 @@ def _search_start(values: Values) -> Path:
 
 def _find_file(values: Values) -> Path | None:
     given, start = values.one("--file"), _search_start(values)
-    path = naming.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
+    path = loader.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
     return None if path is None else loader.canonical(path)
 
 

@@ -18,7 +18,7 @@ from dataclasses import replace
 from functools import partial
 
 from appswitch.container import network
-from appswitch.launch import engine_addresses
+from appswitch.launch import namespace_setup
 from appswitch.launch.namespace_setup import DEVICE, ENGINE_DEVICE
 from appswitch.linux import addresses, netlink, other_namespace, routes
 from appswitch.model.address import pack
@@ -194,9 +194,9 @@ def _update_device(entry: ProgramEntry, before: Container, now: Container, gatew
         with other_namespace.of_socket(entry.diags.queries), netlink.RouteSocket() as route:
             index = socket.if_nametoindex(DEVICE)
             if old != new:
-                engine_addresses.update(route, index, old, new)
+                namespace_setup.update_engine_addresses(route, index, old, new)
             if socket.if_indextoname(index) == ENGINE_DEVICE and routes.gateway() != gateway:
-                engine_addresses.set_gateway(route, index, gateway)
+                namespace_setup.set_engine_gateway(route, index, gateway)
     except OSError as error:
         if error.errno != errno.ENODEV:  # the program has just ended
             log.warning("%s does not see its engine's new addresses: %s", entry.identity.label, error)

@@ -5,14 +5,14 @@ import json
 import sys
 from pathlib import Path
 
-from appswitch.container import bolt, docker_networks, engine_networks, engines
+from appswitch.container import bolt, docker, engine_networks, engines
 from appswitch.model.containers.container import Attachment
 
 source, bundle, container, pid, *addresses = sys.argv[1:]
 if source == "api":
     del bolt.read
 elif source == "database":
-    docker_networks.SOCKET = "/run/absent.sock"
+    docker.SOCKET = "/run/absent.sock"
 facts = engines.facts(container, Path(bundle), json.loads(Path(bundle, "config.json").read_bytes()))
 found = [Attachment(address, int(prefix)) for address, prefix in (each.split("/") for each in addresses)]
 networks = sorted(each[2:] for each in engine_networks.describe(facts, int(pid), found))
