@@ -84,9 +84,9 @@ class Client:
         """Return the programs on this host."""
         return self._get_document(list[documents.Program], "programs")
 
-    def services(self, **wanted: Unpack[_ServiceFilter]) -> list[documents.Service]:
+    def services(self, **filters: Unpack[_ServiceFilter]) -> list[documents.Service]:
         """Return the service instances on all hosts that match the filters."""
-        return self._get_document(list[documents.Service], "services", **wanted)
+        return self._get_document(list[documents.Service], "services", **filters)
 
     def members(self) -> list[documents.Member]:
         """Return the hosts of the cluster."""
@@ -134,21 +134,21 @@ class Client:
         """Return the rates, open connections and setup times of the last `seconds`."""
         return self._get_document(documents.Traffic, "traffic", seconds=seconds, all_hosts=all_hosts)
 
-    def flows(self, **wanted: Unpack[_FlowFilter]) -> list[documents.Flow]:
+    def flows(self, **filters: Unpack[_FlowFilter]) -> list[documents.Flow]:
         """Return the most recent TCP connects and UDP conversations, oldest first."""
-        return self._get_document(list[documents.Flow], "flows", **wanted)
+        return self._get_document(list[documents.Flow], "flows", **filters)
 
-    def follow_flows(self, **wanted: Unpack[_FlowFilter]) -> Generator[documents.Flow, None, None]:
+    def follow_flows(self, **filters: Unpack[_FlowFilter]) -> Generator[documents.Flow, None, None]:
         """Yield new flows as they occur. With `seconds` or `limit`, past flows come first."""
-        return self._stream(documents.Flow, "flows", **wanted)
+        return self._stream(documents.Flow, "flows", **filters)
 
-    def events(self, **wanted: Unpack[_EventFilter]) -> list[documents.Event]:
+    def events(self, **filters: Unpack[_EventFilter]) -> list[documents.Event]:
         """Return the most recent events, oldest first. An event says that something appeared, changed or went away."""
-        return self._get_document(list[documents.Event], "events", **wanted)
+        return self._get_document(list[documents.Event], "events", **filters)
 
-    def follow_events(self, **wanted: Unpack[_EventFilter]) -> Generator[documents.Event, None, None]:
+    def follow_events(self, **filters: Unpack[_EventFilter]) -> Generator[documents.Event, None, None]:
         """Yield new events as they occur. With `seconds` or `limit`, past events come first."""
-        return self._stream(documents.Event, "events", **wanted)
+        return self._stream(documents.Event, "events", **filters)
 
     def metrics(self) -> str:
         """Return the metrics in Prometheus' text format."""
@@ -214,8 +214,8 @@ class Client:
         except SwitchError as error:
             raise ApiError(str(error)) from None
         if connection is None:
-            home = control.run_dir_for(self._run_dir, os.environ, uid)
-            raise ApiError(f"no switch is up in {home}: start one with `appswitch up`")
+            run_dir = control.run_dir_for(self._run_dir, os.environ, uid)
+            raise ApiError(f"no switch is up in {run_dir}: start one with `appswitch up`")
         with connection:
             return connection.run_dir
 

@@ -53,9 +53,8 @@ def _remove(file: Path) -> int:
         return print_status(f"{file} is not installed.")
     error = _run_parser("--remove", file.read_text(encoding="utf-8", errors="replace"))
     file.unlink()
-    return print_status(
-        f"Removed {file}." + (f" It could not be unloaded ({error}); a reboot does that." if error else "")
-    )
+    unload_note = f" It could not be unloaded ({error}); a reboot does that." if error else ""
+    return print_status(f"Removed {file}.{unload_note}")
 
 
 def _run_parser(option: str, text: str) -> str:
@@ -81,5 +80,4 @@ command that you run it with, and to what that command starts. Other Python prog
 install writes the profile to {_PROFILE_DIR} and loads it; remove undoes that. Both need root.
 The deb runs them for you.""",
     takes_args=True,
-    mixed=True,
 )

@@ -42,6 +42,12 @@ def ask(values: Values, request: ControlRequest) -> Any:
     return _with_retries(values, lambda connection: connection.request(request)["result"])
 
 
+def ask_own(values: Values, request: ControlRequest) -> Any:
+    """Send a request once to this user's own switch, never to root's as a fallback, and return its result."""
+    with connect_switch(values, own=True) as connection:
+        return connection.request(request)["result"]
+
+
 def ask_for_json(values: Values, request: ControlRequest) -> str:
     """Like `ask`, but return the result as JSON text, which the switch has indented by two spaces."""
     return _with_retries(values, lambda connection: connection.request_json(request))

@@ -21,6 +21,10 @@ from appswitch.linux import control_groups
 
 _LINGER_DIR = "/var/lib/systemd/linger"
 _LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)
+_UNIT_WARNING = (
+    "the switch was started within {unit} and stops with it, which leaves its programs without network: run "
+    "`appswitch up` first, outside of that"
+)
 
 
 def own_command() -> list[str]:
@@ -37,21 +41,22 @@ def launch(command: Sequence[str], run_dir: str, timeout: float) -> tuple[subpro
     """
     group, uid = control_groups.own(), os.geteuid()
     unit = group.unit if group is not None else None
-    result, detached = None, False
+    result, detached = None, False  # `detached`: the switch runs outside of the caller's unit
     if uid != 0 and unit is not None and (systemd_run := shutil.which("systemd-run")) is not None:
         scope = [systemd_run, "--user", "--scope", "--quiet", "--collect", f"--unit=appswitch-{os.getpid()}", "--"]
         result = _run([*scope, *command], timeout)
+        # An error that starts with our name comes from the command, so systemd-run itself has worked.
         detached = result.returncode == 0 or result.stderr.startswith(b"appswitch: ")
     if result is None or not detached:
         result = _run(command, timeout, group, run_dir)
         detached = group is not None and control_groups.has_own(group, run_dir)
     if result.returncode != 0:
         return result, ""
-    notices = [
-        _unit_warning(unit) if unit is not None and not detached else "",
-        logout_warning(run_dir),
-        which_switch.access_denial(uid) if run_dir == paths.user_run_dir(os.environ, uid).path else "",
-    ]
+    notices = [logout_warning(run_dir)]
+    if unit is not None and not detached:
+        notices.insert(0, _UNIT_WARNING.format(unit=unit))
+    if run_dir == paths.user_run_dir(os.environ, uid).path:
+        notices.append(which_switch.access_denial(uid))
     return result, "; ".join(filter(None, notices))
 
 
@@ -97,13 +102,6 @@ def is_removed_at_logout(run_dir: str, environ: Mapping[str, str], uid: int) -> 
         return not os.path.exists(f"{_LINGER_DIR}/{pwd.getpwuid(uid).pw_name}")
     except KeyError:
         return True
-
-
-def _unit_warning(unit: str) -> str:
-    return (
-        f"the switch was started within {unit} and stops with it, which leaves its programs without network: run "
-        "`appswitch up` first, outside of that"
-    )
 
 
 def logout_warning(run_dir: str) -> str:

@@ -1,16 +1,22 @@
-"""`appswitch completion`: prints a shell's completion script, and computes the completions when that script asks."""
+"""`appswitch completion`: prints a shell's completion script, and computes the completions when that script asks.
+
+Fixed candidates come from a command's options and usage line. Names, tags and hosts come from the running switch.
+"""
 
 from __future__ import annotations
 
+import re
 import signal
+from collections.abc import Sequence
 from importlib import import_module
 from pathlib import Path
+from typing import NamedTuple
 
-from appswitch.cli import candidates, which_switch
+from appswitch.cli import which_switch
 from appswitch.cli.ask import ask
-from appswitch.cli.candidates import FILES, HOSTS, PROGRAMS, TAGS, Candidates
 from appswitch.cli.main import COMMANDS, print_result
-from appswitch.cli.options import Command, Option, UsageError, Values, either
+from appswitch.cli.options import Command, Option, UsageError, Values, all_options, either
+from appswitch.container.engine_settings import ENGINES
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListMembers, ListPrograms, ListServices
 from appswitch.model import app_tags
@@ -18,6 +24,27 @@ from appswitch.model import app_tags
 SHELLS = ("bash", "zsh", "fish")
 #: The longest time that a shell waits for the switch, in seconds.
 _SWITCH_TIMEOUT = 10
+#: Kinds of candidates that the switch must be asked for.
+NAMES, TAGS, HOSTS = "names", "tags", "hosts"
+#: Kinds of candidates that the shell completes itself.
+FILES, PROGRAMS = "files", "programs"
+#: Maps each placeholder of the help texts to its kind of candidates.
+_PLACEHOLDER_KINDS = dict.fromkeys(("NAME", "PROGRAM", "SERVICE", "CLIENT"), NAMES)
+_PLACEHOLDER_KINDS |= {"KEY=VALUE": TAGS, "HOST": HOSTS, "FILE": FILES, "DIR": FILES, "CMD": PROGRAMS}
+#: The command and the option whose NAME placeholder is not a program's name.
+_NON_PROGRAM_NAMES = ("key", "--node-name")
+
+
+class Candidates(NamedTuple):
+    """The possible completions of one word.
+
+    `words` maps fixed candidates to their descriptions. `kind`, if set, names further candidates that must be looked
+    up. `prefix`, such as `--output=`, goes before each candidate.
+    """
+
+    words: dict[str, str]
+    kind: str = ""
+    prefix: str = ""
 
 
 def main(values: Values) -> int:
@@ -41,7 +68,7 @@ def complete(args: list[str]) -> list[str]:
     *before, last = args
     matches, live = Candidates(COMMANDS if before in ([], ["help"]) else {}), set[str]()
     if before and before[0] in COMMANDS:
-        matches, values = candidates.find(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
+        matches, values = _find_candidates(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
         if matches.kind in (FILES, PROGRAMS):
             return [matches.kind]
         if matches.kind:
@@ -51,6 +78,67 @@ def complete(args: list[str]) -> list[str]:
         for word, description in (matches.words | dict.fromkeys(sorted(live), "")).items()
         if (matches.prefix + word).startswith(last) and word.isprintable()
     ]
+
+
+def _find_candidates(command: Command, before: Sequence[str], last: str) -> tuple[Candidates, Values]:
+    """Return the candidates for the unfinished word `last`, and the parsed form of the arguments `before` it."""
+    options = {name: option for option in all_options(command) for name in (option.name, option.short) if name}
+    values, options_ended = Values({}, []), False
+    rest = list(before)
+    while rest:
+        word = rest.pop(0)
+        name, equals, value = word.partition("=")
+        if options_ended or not word.startswith("-"):
+            values.args.append(word)
+            options_ended |= not command.mixed
+        elif word == "--":
+            options_ended = True
+        elif option := options.get(name):
+            if option.metavar and not option.optional and not equals:
+                if not rest:
+                    return _for_option(option), values
+                value = rest.pop(0)
+            values.put(option.name, value)
+    name, equals, _ = last.partition("=")
+    if equals and name in options and not options_ended:
+        return _for_option(options[name])._replace(prefix=f"{name}="), values
+    if not options_ended and (last.startswith("-") or not command.takes_args):
+        unused = [option for option in options.values() if option.many or not values.flag(option.name)]
+        return Candidates({option.name: option.help for option in unused}), values
+    return _for_argument(command, values.args), values
+
+
+def _for_option(option: Option) -> Candidates:
+    if option.choices:
+        return Candidates(dict.fromkeys(option.choices, ""))
+    return _for_placeholder(option.metavar, option.name)
+
+
+def _for_argument(command: Command, before: list[str]) -> Candidates:
+    """Return the candidates for the next positional argument, from a usage line such as `list | use NAME`.
+
+    The command's details may list each form in full, indented. Otherwise a bare subcommand is assumed to take the
+    placeholders of the last form.
+    """
+    forms = [re.sub(r"\[(OPTIONS|--)\]", "", form).split() for form in command.usage.split(" | ")]
+    if not before and len(forms) > 1:
+        return Candidates({form[0]: "" for form in forms})
+    listed = [line.strip().split("  ")[0].split() for line in command.details.splitlines() if line.startswith(" ")]
+    matching = [form for form in listed + forms if form[:1] == before[:1] and (form[1:] or form in listed)]
+    form = matching[0] if matching and len(forms) > 1 else forms[-1]
+    if len(before) < len(form) and not form[len(before)].endswith("..."):
+        return _for_placeholder(form[len(before)], command.name)
+    if form and form[-1].endswith("..."):
+        return Candidates({}, TAGS if "KEY=VALUE" in command.usage else FILES)
+    return Candidates({})
+
+
+def _for_placeholder(placeholder: str, owner: str) -> Candidates:
+    """Return the candidates for a placeholder of the command or option `owner`. Lowercase parts are literals."""
+    parts = re.findall(r"[\w=-]+", placeholder)
+    literals = list(ENGINES) if placeholder == "ENGINE" else [part for part in parts if part.islower()]
+    kinds = [_PLACEHOLDER_KINDS[part] for part in parts if part in _PLACEHOLDER_KINDS]
+    return Candidates(dict.fromkeys(literals, ""), kinds[0] if kinds and owner not in _NON_PROGRAM_NAMES else "")
 
 
 def _live_candidates(kind: str, values: Values) -> set[str]:
@@ -79,5 +167,4 @@ The packages install the scripts. Otherwise add a line to the shell's start-up f
     source <(appswitch completion zsh)   # ~/.zshrc, after compinit
     appswitch completion fish | source   # ~/.config/fish/config.fish""",
     takes_args=True,
-    mixed=True,
 )

@@ -31,9 +31,10 @@ def main(values: Values) -> int:
     else:
         config = saved.merge(config, membership.options if membership else {}).config
     startup.check_interfaces(config)
-    origin = "environment APPSWITCH_RUN_DIR" if os.environ.get("APPSWITCH_RUN_DIR") else "default"
-    origin = "flag --run-dir" if values.one("--run-dir") else origin
-    entries: dict[str, tuple[object, str]] = {"run-dir": (str(run_dir), origin)}
+    run_dir_source = "environment APPSWITCH_RUN_DIR" if os.environ.get("APPSWITCH_RUN_DIR") else "default"
+    if values.one("--run-dir"):
+        run_dir_source = "flag --run-dir"
+    entries: dict[str, tuple[object, str]] = {"run-dir": (str(run_dir), run_dir_source)}
     for setting, source in config.sources.items():
         texts = config.given.get(setting, () if setting.key in _NULL_DEFAULTS else setting.default)
         visible = ["(a secret)" if setting.parser.is_secret(text) else text for text in texts]
@@ -68,5 +69,4 @@ restores from its last start: see `appswitch up --help`.
 
 JSON: [{{name, value (a text, a list for what may be repeated, or null), from}}].""",
     takes_args=True,
-    mixed=True,
 )

@@ -124,5 +124,4 @@ Run it as root. It shows what it changes, and keeps all other settings. It does 
 
     docker run -d --runtime appswitch --name web nginx""",
     takes_args=True,
-    mixed=True,
 )

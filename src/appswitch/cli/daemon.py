@@ -65,10 +65,9 @@ def _start(values: Values, run_dir: RunDir) -> str:
     """Start the switch, or upgrade the running one. Return a line for `systemctl status`."""
     config = collect(values, os.environ, os.geteuid())
     given = {setting.key: texts for setting, texts in config.given.items()}
-    digest, stamp_file = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
-    unchanged = (
-        stamp_file.exists() and stamp_file.read_text() == digest
-    )  # the file is missing if this command did not start the switch
+    digest, digest_file = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
+    # The file is missing if this command did not start the switch.
+    unchanged = digest_file.exists() and digest_file.read_text() == digest
     outdated = not unchanged and not _stop_if_unused(run_dir)
     if _run_appswitch(run_dir, "up", "--upgrade", *_up_options(run_dir)) != 0:
         raise SwitchError("the switch did not start: the previous line says why")
@@ -76,27 +75,22 @@ def _start(values: Values, run_dir: RunDir) -> str:
         warn(_OLD_SETTINGS_WARNING)
         return _OLD_SETTINGS_WARNING
     try:
-        storage.write_atomically(str(stamp_file), digest.encode())
+        storage.write_atomically(str(digest_file), digest.encode())
     except OSError as error:
-        warn(
-            f"cannot write {stamp_file} ({error.strerror}): the next restart will assume that the settings have changed"
-        )
+        effect = "the next restart will assume that the settings have changed"
+        warn(f"cannot write {digest_file} ({error.strerror}): {effect}")
     return f"up in {run_dir}"
 
 
 def _up_options(run_dir: RunDir) -> list[str]:
     """Return the options for `appswitch up`, which depend on whether a switch is already running."""
-    if (connection := client.connect(run_dir, uid=os.geteuid())) is not None:
-        connection.close()
+    if client.is_up(run_dir, uid=os.geteuid()):
         return ["--keep-settings"]
     # A unit has its environment at every start, so a variable that is absent was removed on purpose.
     last_membership = membership.load(membership.file_path(run_dir, os.environ, os.geteuid()))
     saved = last_membership.options if last_membership else {}
-    return [
-        f"--reset={name}"
-        for name in sorted(setting.key for setting in SWITCH_SETTINGS)
-        if name in saved and saved[name].origin == membership.ENVIRONMENT
-    ]
+    keys = sorted(setting.key for setting in SWITCH_SETTINGS if setting.key in saved)
+    return [f"--reset={key}" for key in keys if saved[key].origin == membership.ENVIRONMENT]
 
 
 def _stop_if_unused(run_dir: RunDir) -> bool:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask
-from appswitch.cli.listing import Columns, Row
+from appswitch.cli.listing import Columns
 from appswitch.cli.options import Command, Values
-from appswitch.cli.output import local_time
+from appswitch.cli.output import Row, local_time
 from appswitch.control.requests import ListDenials
 
 
@@ -23,7 +23,7 @@ _COLUMNS = Columns(
 
 
 def main(values: Values) -> int:
-    return listing.main(values, _COLUMNS, lambda: ask(values, ListDenials()))
+    return listing.show(values, _COLUMNS, lambda: ask(values, ListDenials()))
 
 
 COMMAND = Command(

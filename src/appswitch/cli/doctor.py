@@ -6,20 +6,7 @@ import os
 from collections.abc import Iterator
 
 from appswitch.cli.ask import ask
-from appswitch.cli.checks import (
-    NOTE,
-    OK,
-    PROBLEM,
-    Finding,
-    HostFacts,
-    containers,
-    end_to_end,
-    generators,
-    host,
-    network,
-    of_sentence,
-    policy,
-)
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, end_to_end, from_message, host, network
 from appswitch.cli.main import disable_features
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Values
 from appswitch.cli.output import report
@@ -31,9 +18,8 @@ from appswitch.launch import confine
 
 #: The name of each function is the `check` value in the output.
 _CHECKS = (
-    *(host.kernel, generators.generators, host.permissions, host.switch, end_to_end.run, host.disk, policy.policy),
-    *(containers.containers, network.resolver, network.addresses, network.ports, network.tunnel),
-    network.firewall,
+    *(host.kernel, host.generators, host.permissions, host.switch, end_to_end.run, host.disk, host.policy),
+    *(host.containers, network.resolver, network.addresses, network.ports, network.tunnel, network.firewall),
 )
 
 
@@ -44,7 +30,9 @@ def main(values: Values) -> int:
     findings = list(_run_checks(values))
     rows = []
     for check, finding in findings:
-        rows += [(check, finding.state, finding.text), *([(" ", "fix", finding.mend)] if finding.mend else [])]
+        rows.append((check, finding.state, finding.text))
+        if finding.mend:  # the fix
+            rows.append((" ", "fix", finding.mend))
     document = [{"check": check} | finding._asdict() for check, finding in findings]
     exit_code = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
     return exit_code or int(any(finding.state == PROBLEM for _, finding in findings))
@@ -53,7 +41,7 @@ def main(values: Values) -> int:
 def _run_checks(values: Values) -> Iterator[tuple[str, Finding]]:
     """Gather the settings and the switch's state, run all checks, and yield each finding with its check's name."""
     uid, option = os.geteuid(), values.one("--run-dir")
-    facts = HostFacts(uid, client.run_dir_for(option, os.environ, uid), None, {}, [], [])
+    facts = HostFacts(uid, client.run_dir_for(option, os.environ, uid))
     try:
         settings = sources.collect(values, os.environ, uid)
         startup.check_interfaces(settings)
@@ -64,10 +52,10 @@ def _run_checks(values: Values) -> Iterator[tuple[str, Finding]]:
     try:
         if (connection := client.find(option, os.environ, uid)) is not None:
             connection.close()
-            answers = {query.op: ask(values, query) for query in (GetStatus(), ListMembers(), ListServices())}
-            facts = facts._replace(run_dir=connection.run_dir, **answers)
+            status, members, services = (ask(values, query) for query in (GetStatus(), ListMembers(), ListServices()))
+            facts = facts._replace(run_dir=connection.run_dir, status=status, members=members, services=services)
     except SwitchError as error:
-        yield "switch", of_sentence(PROBLEM, error)
+        yield "switch", from_message(PROBLEM, error)
     for check in _CHECKS:
         try:
             for finding in check(facts):

@@ -18,26 +18,20 @@ def main(values: Values) -> int:
             connection.wait_closed()
         except TimeoutError:
             raise SwitchError(f"the switch does not stop: see {connection.run_dir.log}") from None
-    remaining = reply["programs"]
-    if remaining:
-        message = f"The switch is down; {remaining} program{'s run' if remaining > 1 else ' runs'} on without network."
-        if os.path.isdir(connection.run_dir.standby):
-            message += f" The next `appswitch up` adopts {'them' if remaining > 1 else 'it'}."
-        else:
-            message += f" No switch can adopt {'them' if remaining > 1 else 'it'}, and servers may spin:"
-            message += f" see {connection.run_dir}.log."
-        return print_status(message)
-    return print_status("The switch is down.")
+    if not (remaining := reply["programs"]):
+        return print_status("The switch is down.")
+    programs_run, them = ("programs run", "them") if remaining > 1 else ("program runs", "it")
+    message = f"The switch is down; {remaining} {programs_run} on without network."
+    if os.path.isdir(connection.run_dir.standby):
+        return print_status(f"{message} The next `appswitch up` adopts {them}.")
+    return print_status(f"{message} No switch can adopt {them}, and servers may spin: see {connection.run_dir}.log.")
 
 
 COMMAND = Command(
     "down",
     "[OPTIONS]",
     "Stop the switch: your own, or the one in --run-dir. Fails while programs are running under it.",
-    (
-        Option("--force", "", "stop it even while programs are running"),
-        RUN_DIR,
-    ),
+    (Option("--force", "", "stop it even while programs are running"), RUN_DIR),
     main,
     """
 --force does not stop any program. Running programs lose their network: open connections stay open, servers wait for

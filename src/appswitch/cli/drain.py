@@ -14,5 +14,4 @@ COMMAND = Command(
     partial(draining.main, DRAIN),
     "--host alone drains the whole host, including programs that start there later." + draining.DETAILS,
     takes_args=True,
-    mixed=True,
 )

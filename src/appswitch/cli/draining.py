@@ -6,9 +6,9 @@ A drained program gets no new connections. A part is one entry of an application
 from __future__ import annotations
 
 from appswitch.cli.ask import ask
-from appswitch.cli.fanout import Fanout, Row
+from appswitch.cli.fanout import Fanout
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, suggestion
-from appswitch.cli.output import report
+from appswitch.cli.output import Row, report
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import Drain, ListPrograms, ListServices
 from appswitch.model import app_tags
@@ -36,7 +36,10 @@ host."""
 
 
 class Selection(Fanout):
-    """The programs that a command line selects, and the action for them. Raises UsageError or SwitchError."""
+    """The programs that a command line selects, and the action for them. Raises UsageError or SwitchError.
+
+    For `stop`, open connections get `seconds` to finish. SIGTERM goes to parents first, and after `grace` to the rest.
+    """
 
     def __init__(self, values: Values, action: str, seconds: float = 0.0, grace: float = DEFAULT_GRACE) -> None:
         self._request = _parse_request(values, action, seconds)._replace(grace=grace)
@@ -120,10 +123,10 @@ def _control_request(request: DrainRequest) -> Drain:
 def _parse_request(values: Values, action: str, seconds: float) -> DrainRequest:
     if len(values.args) > 1:
         raise UsageError(f"unexpected argument {values.args[1]!r}: give only one name")
-    program, name = _number_option(values, "--program"), name_or_address(values.args[0]) if values.args else None
-    request = DrainRequest(
-        action, name, None if program is None else [program], _number_option(values, "--pid"), seconds
-    )
+    program = _number_option(values, "--program")
+    name = name_or_address(values.args[0]) if values.args else None
+    programs = None if program is None else [program]
+    request = DrainRequest(action, name, programs, _number_option(values, "--pid"), seconds)
     if request.is_for_host and action == STOP:
         raise UsageError("missing program: give NAME, --program N or --pid PID (`appswitch down` stops the switch)")
     if request.is_for_host and not values.flag("--host"):

@@ -2,31 +2,28 @@
 
 from __future__ import annotations
 
-from appswitch.cli import following
-from appswitch.cli.listing import Columns
+from appswitch.cli import listing
+from appswitch.cli.listing import Cells, Columns
 from appswitch.cli.options import Command, Option, Values, either
 from appswitch.cli.output import short_time
 from appswitch.control.requests import ListEvents
 from appswitch.model.event import KINDS
 
 _ACTION_LABELS = {"came": "added", "went": "removed"}
-_COLUMNS = Columns(
-    "TIME HOST KIND NAME ACTION DETAIL",
-    "",
-    {
-        "TIME": lambda row: short_time(row["time"]),
-        "ACTION": lambda row: _ACTION_LABELS.get(row["action"], row["action"]),
-    },
-)
+_CELLS: Cells = {
+    "TIME": lambda row: short_time(row["time"]),
+    "ACTION": lambda row: _ACTION_LABELS.get(row["action"], row["action"]),
+}
+_COLUMNS = Columns("TIME HOST KIND NAME ACTION DETAIL", droppable="", computed=_CELLS)
 
 
 def main(values: Values) -> int:
     request = ListEvents(
-        kinds=following.parse_choices(values, "--kind", KINDS),
+        kinds=listing.parse_choices(values, "--kind", KINDS),
         name=values.one("--name"),
         all_hosts=not values.flag("--this-host"),
     )
-    return following.main(values, _COLUMNS, request)
+    return listing.show_history(values, _COLUMNS, request)
 
 
 COMMAND = Command(
@@ -38,7 +35,7 @@ COMMAND = Command(
         Option("--kind", "KIND", f"only these: {either(KINDS)}", many=True),
         Option("--name", "NAME", "only events with this name; * matches any text"),
         Option("--this-host", "", "only this host's events"),
-        *following.OPTIONS,
+        *listing.HISTORY_OPTIONS,
     ),
     main,
     """

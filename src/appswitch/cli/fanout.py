@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 from appswitch.cli.ask import ask
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import Values, suggestion
-from appswitch.cli.output import printable
+from appswitch.cli.output import Row, printable
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AskHosts, ControlRequest, GetStatus, ListMembers
-
-Row = dict[str, Any]
 
 
 class Fanout:
     """Sends requests to the cluster's hosts through the local switch, and records failures in `problems`.
 
-    `local_host` is this host's name, or None outside a cluster. `all_hosts` may have programs, but need not be
-    reachable.
+    `local_host` is this host's name, or None outside a cluster. `all_hosts` are those that may have programs.
     """
 
     def __init__(self, values: Values) -> None:
@@ -27,13 +23,10 @@ class Fanout:
         members = ask(values, ListMembers())
         self._member_names = [member["name"] for member in members]
         self.local_host: str | None = next((member["name"] for member in members if member["own"]), None)
-        self.all_hosts = [self.local_host] + [
-            member["name"]
-            for member in members
-            if not member["own"]
-            and (member["state"] != "left" or member.get("standby"))
-            and member.get("kind", "switch") == "switch"
-        ]
+        other_switches = [row for row in members if not row["own"] and row.get("kind", "switch") == "switch"]
+        # A host that has left still has programs if they wait in standby for its next switch.
+        others = [row["name"] for row in other_switches if row["state"] != "left" or row.get("standby")]
+        self.all_hosts = [self.local_host, *others]
         self.problems: list[str] = []
 
     def resolve_host(self, option: str | None) -> str | None:

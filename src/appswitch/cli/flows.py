@@ -4,22 +4,14 @@ from __future__ import annotations
 
 import re
 
-from appswitch.cli import following
-from appswitch.cli.listing import Columns, Row
+from appswitch.cli import listing
+from appswitch.cli.listing import Columns
 from appswitch.cli.options import Command, Option, Values, either
-from appswitch.cli.output import short_time
+from appswitch.cli.output import Row, latency, short_time
 from appswitch.control.requests import ListFlows
 from appswitch.model.flow import ALLOWED, FAILED, VERDICTS
 from appswitch.model.identity import DOMAIN
 from appswitch.model.service import program_of
-
-
-def _setup_cell(row: Row) -> str | None:
-    """Format the time that the switch took to answer the connect()."""
-    micros = row["setup_us"]
-    if micros is None:
-        return None
-    return f"{micros}us" if micros < 1000 else f"{micros / 1e3:.1f}ms" if micros < 1e6 else f"{micros / 1e6:.1f}s"
 
 
 def _instance_cell(row: Row) -> str | None:
@@ -37,25 +29,25 @@ def _normalize_name(name: str | None) -> str | None:
 def main(values: Values) -> int:
     all_hosts, all_rules = values.flag("--all-hosts"), values.flag("--wide")
     columns = Columns(
-        f"TIME {'HOST' * all_hosts} CLIENT SERVICE PORT INSTANCE TRANSPORT SETUP VERDICT RULE",
-        "TRANSPORT HOST SETUP INSTANCE",
-        {
+        f"TIME {'HOST' if all_hosts else ''} CLIENT SERVICE PORT INSTANCE TRANSPORT SETUP VERDICT RULE",
+        droppable="TRANSPORT HOST SETUP INSTANCE",
+        computed={
             "TIME": lambda row: short_time(row["time"]),
             "HOST": lambda row: row["client_host"],
             "SERVICE": lambda row: row["service"] or row.get("dns_name") or row["destination"],
             "PORT": lambda row: f"{row['port']}/{row['protocol']}" if row["port"] or row["verdict"] != FAILED else None,
             "INSTANCE": _instance_cell,
-            "SETUP": _setup_cell,
+            "SETUP": lambda row: None if row["setup_us"] is None else latency(row["setup_us"]),
             "RULE": lambda row: row["rule"] if all_rules or row["verdict"] != ALLOWED else None,
         },
     )
     request = ListFlows(
         client=_normalize_name(values.one("--from")),
         service=_normalize_name(values.one("--to")),
-        verdicts=following.parse_choices(values, "--verdict", VERDICTS),
+        verdicts=listing.parse_choices(values, "--verdict", VERDICTS),
         all_hosts=all_hosts,
     )
-    return following.main(values, columns, request)
+    return listing.show_history(values, columns, request)
 
 
 COMMAND = Command(
@@ -69,7 +61,7 @@ COMMAND = Command(
         Option("--to", "SERVICE[:PORT]", "only to this name or address; * matches any text"),
         Option("--verdict", "VERDICT", f"only these: {either(VERDICTS)}", many=True),
         Option("--all-hosts", "", "include clients on all hosts of the cluster"),
-        *following.OPTIONS,
+        *listing.HISTORY_OPTIONS,
     ),
     main,
     """

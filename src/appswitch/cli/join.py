@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 
-from appswitch.cli.ask import connect_switch
+from appswitch.cli.ask import ask_own
 from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, UsageError, Values
 from appswitch.cli.settings.sources import CONFIG, collect
@@ -16,8 +16,7 @@ def main(values: Values) -> int:
     if len(values.args) != 1:
         raise UsageError("give one token, as printed by `appswitch token`")
     cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.args[0]}
-    with connect_switch(values, own=True) as connection:
-        result = connection.request(JoinCluster(cluster=cluster))["result"]
+    result = ask_own(values, JoinCluster(cluster=cluster))
     message = f"This host is {result['name']} in the cluster {result['label']}."
     return print_status(" ".join([message, *filter(None, [result.get("remark")])]))
 
@@ -32,5 +31,4 @@ COMMAND = Command(
 `appswitch up --join TOKEN` starts a switch as a member. The switch saves its membership in a file of mode 0600, and
 `appswitch leave` removes that.""",
     takes_args=True,
-    mixed=True,
 )

@@ -3,16 +3,15 @@
 from __future__ import annotations
 
 import sys
-from typing import Any
 
-from appswitch.cli.ask import connect_switch
+from appswitch.cli.ask import ask_own
 from appswitch.cli.main import warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.output import printable, report
+from appswitch.cli.output import Row, printable, report
 from appswitch.control.requests import ManageKeys
 
-#: The minimum and maximum number of arguments of each subcommand.
-_ARG_COUNTS = {"list": (0, 0), "add": (0, 1), "use": (1, 1), "remove": (1, 1)}
+#: The valid numbers of arguments of each subcommand.
+_ARG_COUNTS = {"list": [0], "add": [0, 1], "use": [1], "remove": [1]}
 _FORCE = Option("--force", help="use or remove a key even if some hosts are not ready; they will need a new token")
 #: This argument reads the key from standard input, so that it does not appear in the process list.
 _STDIN = "-"
@@ -20,14 +19,11 @@ _STDIN = "-"
 
 def main(values: Values) -> int:
     action, *args = values.args or [""]
-    min_args, max_args = _ARG_COUNTS.get(action, (1, 0))
-    if not min_args <= len(args) <= max_args:
+    if action not in _ARG_COUNTS or len(args) not in _ARG_COUNTS[action]:
         raise UsageError("missing subcommand: list, add [KEY], use NAME or remove NAME")
     if args == [_STDIN]:
         args = [sys.stdin.readline()]
-    request = ManageKeys(action=action, key=args[0] if args else None, force=values.flag("--force"))
-    with connect_switch(values, own=True) as connection:
-        keys = connection.request(request)["result"]
+    keys = ask_own(values, ManageKeys(action=action, key=args[0] if args else None, force=values.flag("--force")))
     code = report(values, keys, ("KEY", "DOES", "USED", "HOSTS", "MISSING"), [_row(key) for key in keys])
     incomplete = action != "list" and any(key["missing"] for key in keys)
     if unconfirmed := sorted({host for key in keys for host in key.get("unconfirmed", ())}):
@@ -35,7 +31,7 @@ def main(values: Values) -> int:
     return code or (3 if incomplete or unconfirmed else 0)
 
 
-def _row(key: dict[str, Any]) -> tuple[object, ...]:
+def _row(key: Row) -> tuple[object, ...]:
     missing = [f"{host['host']} ({host['state']})" for host in key["missing"]]
     purpose = "encrypt, decrypt" if key["primary"] else "decrypt"
     usage = f"{100 * key['worn']:.0f} %" if "worn" in key else None  # version 0.1.0 does not report key usage
@@ -68,8 +64,7 @@ cluster.
 
 Exit code 3: done, but a host is missing.
 
-JSON: [{key, primary, worn (from 0 to 1), hosts (how many have it), of (how
-many there are), missing: [{host, state}], unconfirmed: [host] (only if live hosts have not confirmed a change)}].""",
+JSON: [{key, primary, worn (USED, from 0 to 1), hosts (how many have it), of (how many hosts there are),
+missing: [{host, state}], unconfirmed: [host] (only if live hosts have not confirmed a change)}].""",
     takes_args=True,
-    mixed=True,
 )

@@ -92,5 +92,4 @@ COMMAND = Command(
 The agent reports Services, pod labels and NetworkPolicies to the switch. It needs the extra appswitch[kubernetes].
 Without an agent, pods use the pod network and kube-proxy. See docs/kubernetes.md.""",
     takes_args=True,
-    mixed=True,
 )

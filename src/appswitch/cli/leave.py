@@ -40,6 +40,6 @@ COMMAND = Command(
     """
 `appswitch down` also leaves the cluster, but the next `appswitch up` rejoins it.
 
-In a secure cluster the host gives up its certificate. If its switch is down, the others do not hear of that: also
+In a secure cluster the host gives up its certificate. If its switch is down, the others are not notified: also
 run `appswitch members remove NAME` on an admin host.""",
 )

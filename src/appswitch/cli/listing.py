@@ -1,4 +1,8 @@
-"""Prints the listings of `services`, `ps` and `denials` as a table or JSON, with --filter, --wide and --watch."""
+"""Prints listings as a table or JSON.
+
+`show` prints current state, for `services`, `ps` and `denials`, with --filter and --watch. `show_history` prints the
+last N entries, for `flows` and `events`, and with --follow polls for new ones.
+"""
 
 from __future__ import annotations
 
@@ -9,33 +13,46 @@ from collections.abc import Callable, Sequence
 from typing import Any, NamedTuple
 
 from appswitch.cli import output
-from appswitch.cli.main import print_result
+from appswitch.cli.ask import ask
+from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Option, UsageError, Values, either, suggestion
+from appswitch.cli.output import Row
+from appswitch.control.requests import HistoryQuery
 from appswitch.model import app_tags
-from appswitch.model.flow import matches
+from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT, matches
 from appswitch.text.documents import indented
+from appswitch.text.number import whole
 
-Row = dict[str, Any]
+#: Maps column names to the functions that compute their cells.
+Cells = dict[str, Callable[[Row], object]]
 
 WIDE = Option("--wide", "", "show all columns, even in a narrow terminal")
+_FILTER_HELP = "only matching rows, such as name=web, tag=tier=db, name='web-*' or port!=80"
 OPTIONS = (
-    Option(
-        "--filter",
-        "COLUMN=VALUE",
-        "only matching rows, such as name=web, tag=tier=db, name='web-*' or port!=80",
-        many=True,
-    ),
+    Option("--filter", "COLUMN=VALUE", _FILTER_HELP, many=True),
     WIDE,
     Option("--watch", "", "refresh whenever it changes, until Ctrl-C; JSON prints one line each time", short="-w"),
     OUTPUT,
     RUN_DIR,
 )
 #: Cell functions that show a part of an application as `shop/api`, and hide the tags that mark it as a part.
-PART_CELLS: dict[str, Callable[[Row], object]] = {"NAME": app_tags.row_label, "TAGS": app_tags.visible_tags}
+PART_CELLS: Cells = {"NAME": app_tags.row_label, "TAGS": app_tags.visible_tags}
 #: The columns in which a filter for `shop` also matches `shop/api`.
 _LABEL_COLUMNS = "NAME", "PEER_NAME", "CLIENT", "SERVICE"
 _WATCH_INTERVAL = 1.0
 _CLEAR_SCREEN = "\x1b[H\x1b[J"
+FOLLOW = Option("--follow", "", "keep printing new ones until Ctrl-C", short="-f")
+HISTORY_OPTIONS = (
+    Option("--since", "TIME", "only those of the last 30s, 10m, 1h30m, 2d, …"),
+    Option("--last", "N", f"at most the last N (default: {DEFAULT_LIMIT}; with --since {MAX_LIMIT})", short="-n"),
+    FOLLOW,
+    WIDE,
+    OUTPUT,
+    RUN_DIR,
+)
+#: Seconds between two polls of --follow.
+POLL_INTERVAL = 0.25
+_MAX_SINCE = 1e12
 
 
 class Columns(NamedTuple):
@@ -43,13 +60,12 @@ class Columns(NamedTuple):
 
     A narrow terminal loses the `droppable` columns, in that order, and the `optional` ones if they are empty. A cell is
     the row's value under the column's lowercase name, unless `computed` has a function for it. `sort_key` sorts the
-    table, but not JSON. `defaults` pairs columns with values: such a column is omitted if all its cells have that
-    value.
+    table, but not JSON. `defaults` pairs columns with values: a column with only that value is omitted.
     """
 
     header: str
     droppable: str
-    computed: dict[str, Callable[[Row], object]]
+    computed: Cells
     optional: str = ""
     sort_key: Callable[[Row], Any] | None = None
     defaults: tuple[tuple[str, str], ...] = ()
@@ -66,8 +82,9 @@ class Columns(NamedTuple):
         names = [name for name in self.header.split() if name not in omitted]
         ordered = sorted(rows, key=self.sort_key) if self.sort_key else rows
         cells = [[self.cell(row, name) for name in names] for row in ordered]
-        fitted = output.fit_table(names, cells, self.droppable.split(), width, self.optional.split())
-        return output.table(*fitted, width)
+        if width is None:
+            return output.table(names, cells)
+        return output.fitted_table(names, cells, self.droppable.split(), width, self.optional.split())
 
 
 def width(values: Values) -> int | None:
@@ -81,7 +98,7 @@ def row_filter(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool
     In each filtered column, a row must match one of the `=` patterns and none of the `!=` patterns.
     """
     names = [name.lower() for name in columns.header.split()]
-    conditions: dict[tuple[str, bool], list[str]] = {}
+    conditions: dict[tuple[str, bool], list[str]] = {}  # (column, whether it must match) -> patterns
     for text in filters:
         key, equals, pattern = (part.strip() for part in text.lower().partition("="))
         if not equals:
@@ -99,9 +116,7 @@ def row_filter(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool
             texts = [alias for text in texts for alias in app_tags.aliases(text)]
         return any(matches(pattern, *texts) for pattern in patterns)
 
-    return lambda row: all(
-        cell_matches(row, name, patterns) == expected for (name, expected), patterns in conditions.items()
-    )
+    return lambda row: all(cell_matches(row, name, texts) == must for (name, must), texts in conditions.items())
 
 
 def pause(seconds: float) -> bool:
@@ -111,7 +126,7 @@ def pause(seconds: float) -> bool:
     return not poll.poll(seconds * 1000)
 
 
-def main(values: Values, columns: Columns, fetch: Callable[[], list[Row]], problems: Columns | None = None) -> int:
+def show(values: Values, columns: Columns, fetch: Callable[[], list[Row]], problems: Columns | None = None) -> int:
     """Print the rows from `fetch`, once or for --watch. `problems` lays out a second table, of rows with a PROBLEM."""
     is_selected, watch = row_filter(columns, values.all("--filter")), values.flag("--watch")
     as_json = values.one("--output") == "json"
@@ -145,3 +160,51 @@ def _fit_screen(text: str) -> str:
     if max_lines > 0 and len(lines) > max_lines + 1:
         lines[max_lines:] = [f"… and {len(lines) - max_lines} more lines: use --filter"]
     return "\n".join(lines)
+
+
+def parse_last(values: Values, default: int) -> int:
+    """Return the value of --last, or `default`. Raises UsageError if it is out of range."""
+    text = values.one("--last")
+    number = default if text is None else whole(text.strip(), 0, MAX_LIMIT)
+    if number is None:
+        raise UsageError(f"--last takes a number from 0 to {MAX_LIMIT}, not {text!r}")
+    return number
+
+
+def parse_choices(values: Values, option: str, choices: Sequence[str]) -> list[str]:
+    """Return an option's values, split at commas. Raises UsageError if one is not among `choices`."""
+    items = [item.strip().lower() for text in values.all(option) for item in text.split(",")]
+    for item in items:
+        if item not in choices:
+            raise UsageError(f"{option} takes {either(choices)}, not {item!r}{suggestion(item, choices)}")
+    return items
+
+
+def show_history(values: Values, columns: Columns, request: HistoryQuery) -> int:
+    """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted."""
+    kind, since, as_json = request.op, values.one("--since"), values.one("--output") == "json"
+    limit = parse_last(values, DEFAULT_LIMIT if since is None else MAX_LIMIT)
+    seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
+    reply = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))
+    if len(reply[kind]) == MAX_LIMIT:
+        reply["warnings"].append(f"only the last {MAX_LIMIT:,} {kind} are shown: use the options to narrow them down")
+    if not values.flag(FOLLOW.name):
+        code = print_result(indented(reply[kind]) if as_json else columns.table(reply[kind], width(values)))
+        for warning in reply["warnings"]:
+            warn(warning)
+        return code
+    table = output.GrowingTable(columns.header.split(), columns.droppable.split(), width(values))
+    last_warnings: list[str] = []
+    while True:
+        for warning in reply["warnings"]:
+            if warning not in last_warnings:
+                warn(warning)
+        last_warnings = reply["warnings"]
+        if reply["lost"]:
+            warn(f"{reply['lost']:,} {kind} were lost: they arrived faster than they were read")
+        text = "\n".join(map(json.dumps, reply[kind])) if as_json else table.add_rows(columns.cells(reply[kind]))
+        if text and print_result(text):
+            return 1
+        if not pause(POLL_INTERVAL):
+            return 0
+        reply = ask(values, request | HistoryQuery(cursor=reply["cursor"], limit=MAX_LIMIT))

@@ -8,8 +8,7 @@ import sys
 from collections.abc import Iterator
 from contextlib import suppress
 
-from appswitch.cli import following
-from appswitch.cli.listing import pause
+from appswitch.cli import listing
 from appswitch.cli.main import print_result, warn
 from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.cli.output import printable
@@ -21,7 +20,7 @@ from appswitch.switch import logfile
 
 def main(values: Values) -> int:
     min_level = getattr(logging, (values.one("--level") or "debug").upper())
-    count, follow = following.parse_last(values, sys.maxsize), values.flag("--follow")
+    count, follow = listing.parse_last(values, sys.maxsize), values.flag("--follow")
     path = _log_path(values)
     try:
         for data in read_chunks(path):
@@ -29,7 +28,7 @@ def main(values: Values) -> int:
             lines = [line for text in entries[max(0, len(entries) - count) :] for line in text.split("\n")]
             if lines and print_result("\n".join(line and printable(line) for line in lines)):
                 return 1
-            if not follow or not pause(following.POLL_INTERVAL):
+            if not follow or not listing.pause(listing.POLL_INTERVAL):
                 return 0
             count = sys.maxsize
     except OSError as error:
@@ -45,11 +44,8 @@ def _log_path(values: Values) -> str:
     option = values.one("--run-dir")
     run_dir = client.run_dir_for(option, os.environ, os.geteuid())
     system_dir = RunDir(paths.SYSTEM_RUN_DIR)
-    if (
-        not paths.explicit_run_dir(option, os.environ)
-        and not os.path.exists(run_dir.control)
-        and os.path.exists(system_dir.control)
-    ):
+    is_explicit = paths.explicit_run_dir(option, os.environ) is not None
+    if not is_explicit and not os.path.exists(run_dir.control) and os.path.exists(system_dir.control):
         run_dir = system_dir
     if os.path.exists(run_dir.log) or (os.path.isdir(run_dir.path) and not os.access(run_dir.path, os.X_OK)):
         return run_dir.log
@@ -69,18 +65,11 @@ def read_chunks(path: str) -> Iterator[bytes]:
     with suppress(FileNotFoundError):
         while True:
             with open(path, "rb") as file:
-                while _is_same_file(file.fileno(), path):
+                while paths.is_same_file(file.fileno(), path):
                     lines, _, data = (data + file.read()).rpartition(b"\n")
                     yield lines
                 data += file.read()
     yield data
-
-
-def _is_same_file(fd: int, path: str) -> bool:
-    try:
-        return os.path.samestat(os.fstat(fd), os.stat(path))
-    except FileNotFoundError:
-        return False
 
 
 COMMAND = Command(
@@ -90,7 +79,7 @@ COMMAND = Command(
     (
         Option("--level", "LEVEL", "only lines of this level or higher", ("debug", "info", "warning", "error")),
         Option("--last", "N", "only the last N lines", short="-n"),
-        following.FOLLOW,
+        listing.FOLLOW,
         RUN_DIR,
     ),
     main,

@@ -69,14 +69,8 @@ _SYNONYMS = {
 }
 _DEBUG_VARIABLE = f"{VARIABLE_PREFIX}DEBUG"
 #: The APPSWITCH_ variables that do not belong to a setting.
-OTHER_VARIABLES = frozenset(
-    {
-        paths.RUN_DIR_VARIABLE,
-        features.ENVIRONMENT,
-        _DEBUG_VARIABLE,
-        *(VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE")),
-    }
-)
+_OTHER_VARIABLES = {paths.RUN_DIR_VARIABLE, features.ENVIRONMENT, _DEBUG_VARIABLE}
+_OTHER_VARIABLES |= {VARIABLE_PREFIX + name for name in ("CONFIG", "APP", "PART", "INSTANCE")}
 
 
 def _help(command: Command | None = None) -> int:
@@ -102,11 +96,10 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
         argv[0] = "version"
     if argv[0] not in COMMANDS:
         return print_stderr(f"unknown command {argv[0]!r}{_command_hint(argv)}: see `appswitch --help`", 2)
+    failure_code = 125 if argv[0] == "run" else 1  # as with env(1), lower codes of `run` are the program's own
     if sys.platform != "linux" or not arch.SUPPORTED:
         supported = f"Linux on {' or '.join(arch.KNOWN)}"
-        return print_stderr(
-            f"AppSwitch needs {supported}, and this is {sys.platform} on {arch.MACHINE}", _failure_code(argv[0])
-        )
+        return print_stderr(f"AppSwitch needs {supported}, and this is {sys.platform} on {arch.MACHINE}", failure_code)
     # Using __import__ saves `run` the time to import importlib.
     command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND
     on_loaded()
@@ -116,37 +109,28 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
             return _help(command)
         _warn_of_unknown_variables(command)
         if notice := which_switch.choose(command.name, values):
-            print_stderr(notice, 0)
+            print_stderr(notice)
         return command.main(values)
     except UsageError as error:
         if command.name == "up" and str(error) == "unknown option -d":
             return print_stderr(f"{error}: to start an application, use `appswitch app up -d`", command.usage_exit_code)
         return print_stderr(f"{error}; see `appswitch {command.name} --help`", command.usage_exit_code)
     except SwitchError as error:
-        return print_stderr(str(error), _failure_code(command.name))
+        return print_stderr(str(error), failure_code)
     except Exception as error:
         if os.environ.get(_DEBUG_VARIABLE):
             raise
-        reason = f"{type(error).__name__}: {error}"
-        return print_stderr(
-            f"`appswitch {command.name}` failed unexpectedly ({reason}): please report it, "
-            f"with what {_DEBUG_VARIABLE}=1 shows",
-            _failure_code(command.name),
-        )
-
-
-def _failure_code(command: str) -> int:
-    """Return the exit code for a failure of AppSwitch itself."""
-    return 125 if command == "run" else 1
+        problem = f"`appswitch {command.name}` failed unexpectedly ({type(error).__name__}: {error})"
+        return print_stderr(f"{problem}: please report it, with what {_DEBUG_VARIABLE}=1 shows", failure_code)
 
 
 def _warn_of_unknown_variables(command: Command) -> None:
     """Warn of unknown APPSWITCH_ variables. `run` leaves this to `up`, because its stderr belongs to the program."""
-    names = {name for name in os.environ if name.startswith(VARIABLE_PREFIX)} - OTHER_VARIABLES
+    names = {name for name in os.environ if name.startswith(VARIABLE_PREFIX)} - _OTHER_VARIABLES
     if names and command.name != "run":
         from appswitch.switch.settings.spec import SETTINGS  # imported late, because few users set any
 
-        known = OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}
+        known = _OTHER_VARIABLES | {setting.variable for setting in SETTINGS.values()}
         for name in sorted(names - known):
             suffix = name.removeprefix(VARIABLE_PREFIX)
             # Kubernetes sets these variables for a Service named appswitch.
@@ -204,7 +188,7 @@ def print_result(text: str) -> int:
     return 0
 
 
-def print_stderr(message: str, exit_code: int) -> int:
+def print_stderr(message: str, exit_code: int = 0) -> int:
     """Print an error or notice to standard error, and return `exit_code`."""
     try:
         os.write(2, diagnostics.line(message))
@@ -215,7 +199,7 @@ def print_stderr(message: str, exit_code: int) -> int:
 
 def warn(message: str) -> None:
     """Print a warning to standard error."""
-    print_stderr(diagnostics.warning(message), 0)
+    print_stderr(diagnostics.warning(message))
 
 
 if __name__ == "__main__":

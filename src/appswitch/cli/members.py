@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Any
-
-from appswitch.cli import secure
-from appswitch.cli.ask import ask
+from appswitch.cli import trust
+from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.output import age_since, printable, report
+from appswitch.cli.output import Row, age_since, printable, report
 from appswitch.control.requests import ListMembers, ManageTrust
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
@@ -25,11 +23,11 @@ def main(values: Values) -> int:
 
 
 def _remove(values: Values, name: str) -> int:
-    result = secure.request(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
+    result = ask_own(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
     revoked = " The token that it joined with is revoked." if result["revoked"] else ""
     print_status(printable(f"Removed {result['name']}.{revoked}"))
-    secure.replace_keys(values, f"appswitch members remove {result['name']}")
-    return secure.report_unconfirmed(result["unconfirmed"], "may still talk to it")
+    trust.replace_keys(values, f"appswitch members remove {result['name']}")
+    return trust.report_unconfirmed(result["unconfirmed"], "may still talk to it")
 
 
 def _list(values: Values) -> int:
@@ -47,7 +45,7 @@ def _list(values: Values) -> int:
             row["version"],
             row["kind"],
             [f"{key}={value}" for key, value in row["tags"].items()],
-            "groups only" if row.get("groups_only") else _policy_cell(row),
+            _policy_cell(row),
             row.get("gateway"),
         )
         for row in members
@@ -56,20 +54,18 @@ def _list(values: Values) -> int:
         warn("a host supports only groups: between it and the others, the policy and the groups must both allow")
     if not any(row.get("tunnel") for row in members):
         return report(values, members, _HEADER, rows)
-    return report(
-        values,
-        members,
-        (*_HEADER, "TUNNEL"),
-        [(*cells, _tunnel_cell(row)) for cells, row in zip(rows, members, strict=True)],
-    )
+    with_tunnel = [(*cells, _tunnel_cell(row)) for cells, row in zip(rows, members, strict=True)]
+    return report(values, members, (*_HEADER, "TUNNEL"), with_tunnel)
 
 
-def _tunnel_cell(row: dict[str, Any]) -> str | None:
+def _tunnel_cell(row: Row) -> str | None:
     tunnel = row["tunnel"]
     return f"{tunnel['state']}{',admin' if tunnel['admin'] else ''}" if tunnel else None
 
 
-def _policy_cell(row: dict[str, Any]) -> str | None:
+def _policy_cell(row: Row) -> str | None:
+    if row.get("groups_only"):  # its version has no policies, and decides access by group tags alone
+        return "groups only"
     return f"{row['policy'] or '-'} (error: see status)" if row.get("policy_error") else row.get("policy")
 
 
@@ -83,14 +79,13 @@ COMMAND = Command(
 `remove` expels a host from a secure cluster, and needs an admin host. It revokes the token that the host joined with,
 and replaces the cluster's key. Exit code 3: done, but the hosts that it names have not confirmed.
 
-JSON: [{name, address, port (of its gossip), state, since (ISO 8601: of the state), services, programs (counts),
-own (is it this host?), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the id of the
-one in force there, or null), policy_error: {id, text} or null, policy_cut: {id, ended, unjudged} or null,
-drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
+JSON: [{name, address, port (the gossip port), state, since (ISO 8601: the last change of state), services, programs
+(counts), own (true for this host), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the
+ID in force there, or null), policy_error: {id, text} or null, policy_cut (the result of `policy apply --cut`): {id,
+ended, unjudged} or null, drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
 groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {state: up | down | unknown, endpoint,
-port, admin} or null; in a secure cluster, address is the one in the tunnel}]; empty when the
-switch is in no cluster. Of kind serf are members of the Serf cluster of `up --serf` that are not switches of this
-cluster; they have neither services nor programs (null).""",
+port, admin} or null}].
+The list is empty outside a cluster. In a secure cluster, address is the one in the tunnel. Members of kind serf belong
+only to the Serf cluster of `up --serf`; their services and programs are null.""",
     takes_args=True,
-    mixed=True,
 )

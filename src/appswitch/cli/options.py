@@ -7,7 +7,6 @@ from collections.abc import Callable, Iterable, Sequence
 
 from appswitch.text.command_line import HELP as HELP
 from appswitch.text.command_line import RUN_DIR as RUN_DIR
-from appswitch.text.command_line import RUN_DIR_HELP as RUN_DIR_HELP
 from appswitch.text.command_line import Option as Option
 from appswitch.text.command_line import UnknownOption, parse
 from appswitch.text.command_line import UsageError as UsageError
@@ -21,7 +20,7 @@ VARIABLE_PREFIX = "APPSWITCH_"
 class Command:
     """A command's help texts, options and main function. `usage` is the synopsis after the command's name.
 
-    `takes_args` allows positional arguments, and `mixed` allows options after them. `starts_command` gets the arguments
+    `takes_args` allows positional arguments. With `mixed`, options may follow them. `starts_command` gets the arguments
     so far, and returns whether the last one starts another program's command line, which ends the options.
     """
 
@@ -34,14 +33,13 @@ class Command:
         main: Callable[[Values], int],
         details: str = "",
         takes_args: bool = False,
-        # The exit code for an invalid command line.
         usage_exit_code: int = 2,
-        mixed: bool = False,
+        mixed: bool = True,
         starts_command: Callable[[list[str]], bool] = lambda args: False,
     ) -> None:
         self.name, self.usage, self.summary, self.options, self.main = name, usage, summary, options, main
-        self.details, self.takes_args, self.usage_exit_code, self.mixed = details, takes_args, usage_exit_code, mixed
-        self.starts_command = starts_command
+        self.details, self.takes_args, self.usage_exit_code = details, takes_args, usage_exit_code
+        self.mixed, self.starts_command = takes_args and mixed, starts_command
 
 
 SWITCH = Option("--switch", "WHICH", "system, which is root's, or own (default: own, if it is up)", ("system", "own"))
@@ -54,10 +52,7 @@ def all_options(command: Command) -> tuple[Option, ...]:
 
 
 def read(command: Command, argv: Sequence[str]) -> Values | None:
-    """Parse a command's arguments. Return None if help was requested. Raises UsageError if they are invalid.
-
-    Options end at `--`, or at the first positional argument unless the command is `mixed`.
-    """
+    """Parse a command's arguments. Return None if help was requested. Raises UsageError if they are invalid."""
     options = all_options(command)
     try:
         values = parse(options, argv, mixed=command.mixed, starts_command=command.starts_command)

@@ -12,6 +12,11 @@ from appswitch.cli.main import print_result
 from appswitch.cli.options import Values
 from appswitch.text.documents import indented
 
+#: One object of a JSON listing.
+Row = dict[str, Any]
+#: A table's header and rows.
+Table = tuple[Sequence[str], Sequence[Sequence[object]]]
+
 #: A table that ends in one of these text columns never has its cells truncated.
 _TEXT_COLUMNS = ("VALUE", "RULE", "PROBLEM", "DETAIL")
 #: These last columns wrap onto further lines. With REASON, the other cells may still be truncated.
@@ -29,10 +34,8 @@ def report(values: Values, document: Any, header: Sequence[str], rows: Sequence[
     return print_result(table(header, rows, terminal_width()))
 
 
-def report_all(
-    values: Values, document: Any, tables: Sequence[tuple[Sequence[str], Sequence[Sequence[object]]]]
-) -> int:
-    """Like `report`, for several tables, each a header and rows. Empty tables are omitted."""
+def report_all(values: Values, document: Any, tables: Sequence[Table]) -> int:
+    """Like `report`, for several tables. Empty ones are omitted."""
     if values.one("--output") == "json":
         return print_result(indented(document))
     return print_result("\n\n".join(table(header, rows, terminal_width()) for header, rows in tables if rows))
@@ -47,26 +50,19 @@ def table(header: Sequence[str], rows: Sequence[Sequence[object]], width: int | 
     return _format_lines(header, cells, _widths(cells), width)
 
 
-def fit_table(
-    header: Sequence[str],
-    rows: Sequence[Sequence[object]],
-    droppable: Sequence[str],
-    width: int | None,
-    optional: Sequence[str] = (),
-) -> tuple[Sequence[str], Sequence[Sequence[object]]]:
-    """Fit a table into `width`: drop `droppable` columns, empty ones first, then truncate the widest cells.
+def fitted_table(
+    header: Sequence[str], rows: Sequence[Sequence[object]], droppable: list[str], width: int, optional: list[str]
+) -> str:
+    """Format a table to fit `width`: drop `droppable` columns, empty ones first, then truncate the widest cells.
 
-    The `optional` columns are dropped only if they are empty. Return the new header and rows.
+    The `optional` columns are dropped only if they are empty.
     """
-    if width is None:
-        return header, rows
     cells = [list(map(printable, row)) for row in rows]
     empty = {name for index, name in enumerate(header) if all(row[index] == "-" for row in cells)}
-    droppable = [*(name for name in optional if name in empty), *droppable]
-    sizes = _fit_columns(
-        header, _widths([header, *cells]), sorted(droppable, key=lambda name: name not in empty), width
-    )
-    return [header[index] for index in sizes], [_truncate(row, sizes) for row in cells]
+    drop_order = [name for name in optional + droppable if name in empty]
+    drop_order += [name for name in droppable if name not in empty]
+    sizes = _fit_columns(header, _widths([header, *cells]), drop_order, width)
+    return table([header[index] for index in sizes], [_truncate(row, sizes) for row in cells], width)
 
 
 def _fit_columns(
@@ -171,6 +167,12 @@ def health(states: Mapping[str, int]) -> str | None:
     if len(states) < 2:
         return next(iter(states), None)
     return ", ".join(f"{count}/{total} {state}" for state, count in sorted(states.items()) if state != "up")
+
+
+def latency(microseconds: int) -> str:
+    if microseconds < 1000:
+        return f"{microseconds}us"
+    return f"{microseconds / 1e3:.1f}ms" if microseconds < 1e6 else f"{microseconds / 1e6:.1f}s"
 
 
 def age(seconds: float) -> str:

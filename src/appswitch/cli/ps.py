@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask
-from appswitch.cli.listing import PART_CELLS, Columns, Row
+from appswitch.cli.listing import PART_CELLS, Columns
 from appswitch.cli.options import Command, Option, UsageError, Values
-from appswitch.cli.output import age_since
+from appswitch.cli.output import Row, age_since
 from appswitch.control import listings
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ListPrograms, ListServices
@@ -16,9 +16,9 @@ from appswitch.text.number import whole
 
 _PROGRAM_COLUMNS = Columns(
     "ID PID USER NAME VIP TAGS PORTS GENERATOR AGE COMMAND",
-    "USER VIP AGE PID",
-    PART_CELLS
-    | {
+    droppable="USER VIP AGE PID",
+    computed={
+        **PART_CELLS,
         "PORTS": lambda row: row["services"],
         "GENERATOR": lambda row: row.get("generator") or "seccomp",
         "AGE": lambda row: age_since(row["since"]),
@@ -35,10 +35,10 @@ _FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
 
 def main(values: Values) -> int:
     if (port := values.one("--port")) is not None:
-        return listing.main(values, _PORT_COLUMNS, lambda: _fetch_listeners(values, port))
+        return listing.show(values, _PORT_COLUMNS, lambda: _fetch_listeners(values, port))
     if values.flag("--connections"):
         return _list_connections(values)
-    return listing.main(values, _PROGRAM_COLUMNS, lambda: _fetch_programs(values), _PROBLEM_COLUMNS)
+    return listing.show(values, _PROGRAM_COLUMNS, lambda: _fetch_programs(values), _PROBLEM_COLUMNS)
 
 
 def _list_connections(values: Values) -> int:
@@ -62,7 +62,7 @@ def _list_connections(values: Values) -> int:
 
     header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"
     columns = Columns(header, "TRANSPORT PROGRAM LOCAL", PART_CELLS | {"PEER_NAME": peer_name})
-    return listing.main(values, columns, fetch)
+    return listing.show(values, columns, fetch)
 
 
 def _fetch_programs(values: Values) -> list[Row]:
@@ -95,7 +95,7 @@ COMMAND = Command(
     """
 JSON: [{id, pid, uid, user, name, part, vip, tags: [text], engine_tags: [text], command, since (ISO 8601),
 services: [port], generator: seccomp | ptrace | kernel, fenced}]. `part` is api for the part shop/api of an
-application, else null. The table shows GENERATOR when a program uses another than seccomp.
+application, else null. The table shows GENERATOR (how calls are trapped) unless all programs use seccomp.
 `fenced` is why a program has its own worker, or null. A program that needs attention also has a `problem`. One that
 has outlived its switch must be restarted: it has a `problem`, and its id is null.
 With --connections: [{program (id), name, part, local, peer, peer_part (as shop/api, or null), side: client | server,

@@ -30,19 +30,12 @@ def main(values: Values) -> int:
     ]
     if not ports:
         summary.append(("ports", "none: it has no listener"))
-    instances = [
-        (
-            port["port"],
-            position,
-            row["program"],
-            row["host"],
-            row["transport"],
-            row["address"] if row["transport"] == "remote" else None,
-            row["weight"],
-        )
-        for port in ports
-        for position, row in enumerate(port["instances"], 1)
-    ]
+    instances = []
+    for port in ports:
+        for position, row in enumerate(port["instances"], 1):
+            address = row["address"] if row["transport"] == "remote" else None
+            cells = (port["port"], position, row["program"], row["host"], row["transport"], address, row["weight"])
+            instances.append(cells)
     header = ("PORT", "ORDER", "PROGRAM", "HOST", "TRANSPORT", "ADDRESS", "WEIGHT")
     report_all(values, result, [(("WHAT", "VALUE"), summary), (header, instances)])
     return 0 if any(port["error"] is None for port in ports) else 1
@@ -76,5 +69,4 @@ JSON: {name, vip, client: {program, name, part, vip, tags: [text]}, ports: [{por
 refused | outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null),
 balance, instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
     takes_args=True,
-    mixed=True,
 )

@@ -42,8 +42,6 @@ _MANAGED_TAG = "app.managed=true"
 def main(values: Values) -> int:
     if not values.args:
         raise UsageError("missing program to run: appswitch run [OPTIONS] -- CMD [ARG]...")
-    if sys.platform != "linux":
-        raise SwitchError("AppSwitch needs Linux: run it there")
     argv = values.args
     disable_features()
     user = _find_user(values.one("--user"))
@@ -65,9 +63,8 @@ def main(values: Values) -> int:
             warn(warning)
         with switch, ExitStack() as stack:
             environment = confine.inherited_environment()
-            attach = partial(
-                _confine_and_attach, switch, registration, spec, values.one("--trace"), [runner.fd] if runner else []
-            )
+            runner_fds = [runner.fd] if runner else []
+            attach = partial(_confine_and_attach, switch, registration, spec, values.one("--trace"), runner_fds)
             if spec.generator == _KERNEL:
                 attach(partial(_confine_for_kernel, stack, user))  # needs root, so it precedes the change of user
             if user is not None:
@@ -184,10 +181,7 @@ def _confine_for_kernel(stack: ExitStack, user: UserAccount | None, plan: Namesp
 
 
 def _open_trace(path: str | None, uid: int) -> list[int]:
-    """Open the output of --trace, and return a list with its descriptor, or an empty list without --trace.
-
-    An empty `path` means standard error. `uid` is the switch's user, who will write the trace.
-    """
+    """Return the descriptor for --trace in a list, if any. "" is standard error. User `uid` will write to it."""
     if path is None:
         return []
     from appswitch.trap.tracing.sink import check as check_sink
@@ -219,15 +213,15 @@ def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = 
     connection = client.find(run_dir, os.environ, uid)
     if connection is not None:
         return connection
-    home = client.run_dir_for(run_dir, os.environ, uid)
+    new_dir = client.run_dir_for(run_dir, os.environ, uid)
     if request is not None:
         if _MANAGED_TAG in (request.tags or ()):  # a new switch would lack the stopped switch's settings
             raise SwitchError("the switch is down: start it with `appswitch up`")
         _validate(request)
-    _start_switch(home.path)
-    connection = client.connect(home, uid=uid)
+    _start_switch(new_dir.path)
+    connection = client.connect(new_dir, uid=uid)
     if connection is None:
-        raise SwitchError(f"a switch was started but has exited: see {home.log}")
+        raise SwitchError(f"a switch was started but has exited: see {new_dir.log}")
     return connection
 
 
@@ -256,11 +250,11 @@ def _start_switch(run_dir: str) -> None:
     messages = [line.removeprefix("appswitch: ") for line in result.stderr.decode(errors="replace").splitlines()]
     failure = messages.pop() if result.returncode != 0 and messages else ""
     for warning in messages:
-        print_stderr(warning, 0)
+        print_stderr(warning)
     if result.returncode != 0:
         raise SwitchError(failure or "no switch is up and none could be started: try `appswitch up`")
     if notice:
-        print_stderr(notice, 0)
+        print_stderr(notice)
 
 
 COMMAND = Command(
@@ -303,5 +297,6 @@ address then belong to that user, who needs no access to the switch.
 
 Exit code: that of CMD; 125 if AppSwitch itself failed; 126 if CMD cannot be executed; 127 if it is not found.""",
     takes_args=True,
+    mixed=False,
     usage_exit_code=_EXIT_FAILURE,
 )

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from appswitch.cli import listing
 from appswitch.cli.ask import ask, ask_for_json
-from appswitch.cli.listing import PART_CELLS, Columns, Row
+from appswitch.cli.listing import PART_CELLS, Columns
 from appswitch.cli.main import print_result
 from appswitch.cli.options import Command, Values
-from appswitch.cli.output import age
+from appswitch.cli.output import Row, age
 from appswitch.control.requests import ListServices
 from appswitch.model import app_tags
 
@@ -18,9 +18,8 @@ def _published(row: Row) -> list[str]:
 
 
 def _gateway_problems(row: Row) -> str:
-    return "; ".join(
-        f"gateway {each['host']}: {each['problem']}" for each in row.get("gateways", ()) if each["problem"]
-    )
+    gateways = row.get("gateways", ())
+    return "; ".join(f"gateway {each['host']}: {each['problem']}" for each in gateways if each["problem"])
 
 
 def _by_name(row: Row) -> tuple[bool, str]:
@@ -29,8 +28,8 @@ def _by_name(row: Row) -> tuple[bool, str]:
 
 COLUMNS = Columns(
     "NAME VIP PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TAGS BALANCE AGE STATE REASON",
-    "BALANCE BOUND ADDRESS PROGRAM AGE VIP PROTOCOL",
-    {
+    droppable="BALANCE BOUND ADDRESS PROGRAM AGE VIP PROTOCOL",
+    computed={
         **PART_CELLS,
         "STATE": lambda row: row.get("state", "up"),  # version 0.1.0 reports no state
         "PUBLISHED": _published,
@@ -47,7 +46,7 @@ def main(values: Values) -> int:
     request = ListServices()
     if values.one("--output") == "json" and not values.flag("--filter") and not values.flag("--watch"):
         return print_result(ask_for_json(values, request))  # not decoding the JSON saves time with thousands of rows
-    return listing.main(values, COLUMNS, lambda: ask(values, request), _PROBLEM_COLUMNS)
+    return listing.show(values, COLUMNS, lambda: ask(values, request), _PROBLEM_COLUMNS)
 
 
 COMMAND = Command(
@@ -62,7 +61,7 @@ listener, transport, balance, tags: [text], engine_tags: [text], since_s, host (
 uid (of its owner), published: ["ip:port"],
 state (up, slow, stalled, starting, unhealthy, draining, stopping or denied), state_reason (on its own host, else null),
 gateways: [{host, port, addresses, problem}]}].
-bound is the address that the program gave to bind(); address the real "ip:port" behind the service, null when it has
-none; listener names the Unix socket below the run directory, null for those of other hosts and of UDP; published are
-the ports of this host that lead to it (`run --expose`), and its URLs (`run --open`).""",
+bound is the address that the program gave to bind(). address is the host's "ip:port" where other hosts reach the
+service, or null. listener names the Unix socket below the run directory; it is null for other hosts and for UDP.
+published lists the ports of this host that lead to the service (`run --expose`), and its URLs (`run --open`).""",
 )

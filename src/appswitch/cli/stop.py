@@ -6,8 +6,8 @@ import time
 
 from appswitch.cli import draining
 from appswitch.cli.draining import Selection
-from appswitch.cli.fanout import Row
 from appswitch.cli.options import Command, Option, Values
+from appswitch.cli.output import Row
 from appswitch.model import app_tags
 from appswitch.model.draining import MAX_DRAIN_TIME, SHOW, STOP, DrainRequest
 from appswitch.model.states import DEFAULT_GRACE, STOPPING
@@ -17,7 +17,7 @@ _POLL_INTERVAL = 0.1
 
 def main(values: Values) -> int:
     drain, timeout = values.seconds("--drain", 10.0, MAX_DRAIN_TIME), values.seconds("--timeout", 30.0, MAX_DRAIN_TIME)
-    selection = Selection(values, STOP, drain, timeout / 2 or DEFAULT_GRACE)
+    selection = Selection(values, STOP, seconds=drain, grace=timeout / 2 or DEFAULT_GRACE)
     rows, deadline = selection.execute(), time.monotonic() + drain + timeout
     outcome: list[Row] = []
     for host in dict.fromkeys(row["host"] for row in rows):
@@ -62,5 +62,4 @@ exit code is 1 if a program remains. In a systemd unit:
     ExecStop=-appswitch stop --pid $MAINPID"""
     + draining.DETAILS,
     takes_args=True,
-    mixed=True,
 )

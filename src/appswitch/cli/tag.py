@@ -70,5 +70,4 @@ Only the program's owner, root and the switch's user may do this.
 
 JSON: [{host (null outside a cluster), id, name, part, tags: [text]}].""",
     takes_args=True,
-    mixed=True,
 )

@@ -7,8 +7,7 @@ import hashlib
 import re
 from typing import Any
 
-from appswitch.cli import secure
-from appswitch.cli.ask import ask
+from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report
@@ -30,7 +29,7 @@ def main(values: Values) -> int:
     limits = _parse_limits(values)
     match values.args:
         case [] | ["create"]:
-            text = secure.request(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
+            text = ask_own(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
             if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
                 warn("this token admits a host under any free name, with that name's rights: limit it with --host")
             return print_result(text)
@@ -38,7 +37,7 @@ def main(values: Values) -> int:
             return _list(values)
         case ["revoke", id_or_token] if not limits:
             id_ = _token_id(id_or_token)
-            secure.request(values, ManageTrust(action="revoke", id=id_))
+            ask_own(values, ManageTrust(action="revoke", id=id_))
             return print_status(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
     raise UsageError("give only options to create a token; or list; or revoke ID")
 
@@ -73,7 +72,7 @@ def _token_id(id_or_token: str) -> str:
 
 
 def _list(values: Values) -> int:
-    tokens = secure.request(values, ManageTrust(action="tokens"))
+    tokens = ask_own(values, ManageTrust(action="tokens"))
     for row in tokens:
         row["expires"] = datetime.datetime.fromtimestamp(row["expires"], datetime.UTC).isoformat(timespec="seconds")
     rows = [
@@ -104,5 +103,4 @@ all that a member can.
 
 JSON of list: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts}].""",
     takes_args=True,
-    mixed=True,
 )

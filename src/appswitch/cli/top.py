@@ -30,10 +30,10 @@ def main(values: Values) -> int:
         return 0
     for warning in traffic["warnings"]:
         warn(warning)
-    loads = top_table.sort_rows(traffic["services"], order)
-    document = traffic | {"services": loads} if values.flag("--sort") else traffic
+    services = top_table.sort_rows(traffic["services"], order)
+    document = traffic | {"services": services} if values.flag("--sort") else traffic
     columns = top_table.COLUMNS.values()
-    rows = [[*(column.cell(load) for column in columns), top_table.state(load)] for load in loads]
+    rows = [[*(column.cell(row) for column in columns), top_table.state(row)] for row in services]
     return report(values, document, [*(column.title for column in columns), "STATE"], rows)
 
 

@@ -19,7 +19,8 @@ from rich.live import Live
 from rich.table import Table
 from rich.text import Text
 
-from appswitch.cli.top_table import COLUMNS, Row, format_rate, is_degraded, sort_rows, state
+from appswitch.cli.output import Row
+from appswitch.cli.top_table import COLUMNS, format_rate, is_degraded, sort_rows, state
 from appswitch.control.errors import SwitchError
 from appswitch.text.diagnostics import one_line
 
@@ -45,7 +46,7 @@ class Screen:
     top_row: int = 0
 
     def press(self, key: str) -> None:
-        key = key.replace("\x1bO", "\x1b[")
+        key = key.replace("\x1bO", "\x1b[")  # terminals send either form for an arrow key
         names = list(COLUMNS)
         self.order = names[(names.index(self.order) + _SORT_KEYS.get(key, 0)) % len(names)]
         self.reverse ^= key == "r"
@@ -56,10 +57,9 @@ class Screen:
         max_rows = max(1, height - _FRAME_LINES)
         self.top_row = max(0, min(self.top_row, len(rows) - max_rows))
         visible = rows[self.top_row : self.top_row + max_rows]
-        connects, refusals, open_count = (
-            sum(row[key] for row in rows) for key in ("connects_per_s", "refusals_per_s", "open")
-        )
-        summary = f"{format_rate(connects)} connects/s, {format_rate(refusals)} refusals/s, {open_count} open"
+        total = {key: sum(row[key] for row in rows) for key in ("connects_per_s", "refusals_per_s", "open")}
+        connects, refusals = format_rate(total["connects_per_s"]), format_rate(total["refusals_per_s"])
+        summary = f"{connects} connects/s, {refusals} refusals/s, {total['open']} open"
         if not_up := sum(map(is_degraded, rows)):
             summary += f", {not_up} not up"
         position = f"{self.top_row + 1}-{self.top_row + len(visible)} of {len(rows)}" if rows else "no services yet"

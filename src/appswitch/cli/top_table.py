@@ -5,21 +5,13 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, NamedTuple
 
-from appswitch.cli.output import health, printable
-
-Row = dict[str, Any]
+from appswitch.cli.output import Row, health, latency, printable
 
 
 def format_rate(value: float) -> str:
     if 0 < value < 0.1:
         return "<0.1"
     return f"{value:.1f}" if 0 < value < 100 else f"{value:.0f}"
-
-
-def _format_duration(microseconds: int) -> str:
-    if microseconds < 1000:
-        return f"{microseconds}us"
-    return f"{microseconds / 1e3:.1f}ms" if microseconds < 1e6 else f"{microseconds / 1e6:.1f}s"
 
 
 class Column(NamedTuple):
@@ -30,6 +22,7 @@ class Column(NamedTuple):
     format_number: Callable[[Any], str] | None = None
 
     def cell(self, row: Row) -> str:
+        # A server outside of AppSwitch is shown by the DNS name that the client has resolved.
         value = (self.key == "name" and row.get("dns_name")) or row[self.key]
         return printable(value) if value is None or self.format_number is None else self.format_number(value)
 
@@ -41,8 +34,8 @@ COLUMNS = {
     "connects": Column("CONNECTS/S", "connects_per_s", format_rate),
     "refusals": Column("REFUSALS/S", "refusals_per_s", format_rate),
     "open": Column("OPEN", "open", str),
-    "median": Column("MEDIAN", "setup_median_us", _format_duration),
-    "p99": Column("P99", "setup_p99_us", _format_duration),
+    "median": Column("MEDIAN", "setup_median_us", latency),
+    "p99": Column("P99", "setup_p99_us", latency),
 }
 DEFAULT_ORDER = "connects"
 

@@ -9,22 +9,24 @@ from __future__ import annotations
 import os
 import sys
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Any
 
-from appswitch.cli import secure
-from appswitch.cli.ask import ask
+from appswitch.cli.ask import ask, ask_own
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
-from appswitch.cli.output import printable, report
+from appswitch.cli.output import Row, printable, report
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import GetTrustStatus, ListMembers, ManageTrust
+from appswitch.control.requests import GetTrustStatus, ListMembers, ManageKeys, ManageTrust
 from appswitch.model import tunnel
 from appswitch.text import saved_text
 
 _FORCE = Option("--force", help="enforce even if some hosts are not ready; those without a certificate are cut off")
+#: The numbers of the last two stages.
 _ENCRYPTING, _ENFORCED = 1, 2
+#: Seconds to let handshakes finish that began before a change of key or address.
+_SETTLE_TIME = 1.5
+_EXIT_UNCONFIRMED = 3
 #: Seconds to wait for the hosts to complete a step.
 _STEP_TIMEOUT = 15.0
 _MAX_FILE_SIZE = 16 << 10
@@ -39,33 +41,29 @@ _STAGE_MESSAGES = {
 def main(values: Values) -> int:
     match values.args:
         case [] | ["status"]:
-            return _print_status(values, _fetch_status(values))
+            return _print_status(values, ask(values, GetTrustStatus()))
         case ["init"]:
-            secure.request(values, ManageTrust(action="init"))
-            _wait_until(lambda: all(_is_settled(host) for host in _fetch_status(values)["hosts"]))
-            status = _fetch_status(values)
+            ask_own(values, ManageTrust(action="init"))
+            _wait_until(lambda: all(_is_settled(host) for host in ask(values, GetTrustStatus())["hosts"]))
+            status = ask(values, GetTrustStatus())
             waiting = any(host["state"] == "waiting" for host in status["hosts"])
-            return _print_status(values, status) or (secure.EXIT_UNCONFIRMED if waiting else 0)
+            return _print_status(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
         case ["enforce"]:
             return _enforce(values)
         case ["export", path]:
             return _export(values, path)
         case ["import", path]:
-            secure.request(values, ManageTrust(action="import", pem=_read_authority(path)))
+            ask_own(values, ManageTrust(action="import", pem=_read_authority(path)))
             return print_status("This host is an admin now.")
     raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
 
 
-def _fetch_status(values: Values) -> Any:
-    return ask(values, GetTrustStatus())
-
-
-def _is_settled(host: dict[str, Any]) -> bool:
+def _is_settled(host: Row) -> bool:
     """Return whether a host's enrollment is over, successfully or not."""
     return bool(host["state"] == "removed" or host["tunnel"] == "up" or host["problems"])
 
 
-def _print_status(values: Values, status: dict[str, Any]) -> int:
+def _print_status(values: Values, status: Row) -> int:
     if values.one("--output") == "json":
         return report(values, status, (), [])
     for host in status["hosts"] or [{"name": "this host", "problems": status["problems"]}]:
@@ -87,7 +85,7 @@ def _print_status(values: Values, status: dict[str, Any]) -> int:
 
 def _enforce(values: Values) -> int:
     """Move all hosts' traffic into the tunnel, make them reject other traffic, and replace the cluster's keys."""
-    force, readiness = values.flag("--force"), secure.request(values, ManageTrust(action="check"))
+    force, readiness = values.flag("--force"), ask_own(values, ManageTrust(action="check"))
     if readiness["stage"] != "enforced":
         if readiness["obstacles"] and not force:
             raise SwitchError(
@@ -98,15 +96,44 @@ def _enforce(values: Values) -> int:
         live = {row["name"] for row in members if row["state"] == "alive" and row["tunnel"]}
         for row in (row for row in members if not row["tunnel"]):
             warn(printable(f"{row['name']} has no certificate: to return, it needs `appswitch leave` and a new token"))
-        secure.request(values, ManageTrust(action="advance", stage=_ENCRYPTING))
-        if not _wait_until(lambda: secure.request(values, ManageTrust(action="check"))["moved"]) and not force:
+        ask_own(values, ManageTrust(action="advance", stage=_ENCRYPTING))
+        if not _wait_until(lambda: ask_own(values, ManageTrust(action="check"))["moved"]) and not force:
             raise SwitchError("some hosts have not moved their services into the tunnel yet: repeat this command")
-        time.sleep(secure.SETTLE_TIME)
-        secure.request(values, ManageTrust(action="advance", stage=_ENFORCED))
+        time.sleep(_SETTLE_TIME)
+        ask_own(values, ManageTrust(action="advance", stage=_ENFORCED))
         _wait_until(lambda: live <= _hosts_in_tunnel(values))
-    unconfirmed = secure.request(values, ManageTrust(action="spread"))
-    secure.replace_keys(values, "appswitch trust enforce")
-    return _print_status(values, _fetch_status(values)) or secure.report_unconfirmed(unconfirmed, "is cut off")
+    unconfirmed = ask_own(values, ManageTrust(action="spread"))  # sends the new stage to all hosts
+    replace_keys(values, "appswitch trust enforce")
+    return _print_status(values, ask(values, GetTrustStatus())) or report_unconfirmed(unconfirmed, "is cut off")
+
+
+def replace_keys(values: Values, command: str) -> None:
+    """Replace all cluster keys with one new key. Hosts that are down get it when they return.
+
+    Raises SwitchError if a step fails. Its message asks the user to repeat `command`.
+    """
+
+    def change(action: str, key: str | None = None) -> list[str]:
+        """Apply a key action, and return the names of the cluster's keys, the primary first."""
+        return [row["key"] for row in ask_own(values, ManageKeys(action=action, key=key, force=True))]
+
+    try:
+        primary, *others = change("list")
+        for key in others:
+            change("remove", key)
+        if new_keys := [key for key in change("add") if key != primary]:
+            change("use", new_keys[0])
+        time.sleep(_SETTLE_TIME)
+        change("remove", primary)
+    except SwitchError as error:
+        raise SwitchError(f"the cluster's key was not replaced ({error}): repeat `{command}`") from None
+
+
+def report_unconfirmed(hosts: Mapping[str, str], effect: str) -> int:
+    """Warn of each host that has not confirmed a change, and return the exit code. `hosts` maps names to reasons."""
+    for name, reason in hosts.items():
+        warn(printable(f"{name} has not confirmed ({reason}), and {effect} until it reaches another member"))
+    return _EXIT_UNCONFIRMED if hosts else 0
 
 
 def _hosts_in_tunnel(values: Values) -> set[str]:
@@ -127,7 +154,7 @@ def _wait_until(is_done: Callable[[], object]) -> bool:
 
 def _export(values: Values, path: str) -> int:
     """Write the authority's certificate and private key to a new file of mode 0600, or to standard output."""
-    text = secure.request(values, ManageTrust(action="export"))
+    text = ask_own(values, ManageTrust(action="export"))
     if path == "-":
         return print_result(text.rstrip())
     try:
@@ -177,5 +204,4 @@ Exit code 3: done, but a host has not enrolled or confirmed.
 JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
 hosts: [{name, state: enrolled | waiting | removed (or it has left), admin, tunnel, fingerprint, problems}]}.""",
     takes_args=True,
-    mixed=True,
 )

@@ -14,5 +14,4 @@ COMMAND = Command(
     partial(draining.main, UNDRAIN),
     "--host alone undrains the host; programs that were drained individually stay drained." + draining.DETAILS,
     takes_args=True,
-    mixed=True,
 )

@@ -40,10 +40,12 @@ def main(values: Values) -> int:
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     config = collect(values, os.environ, uid)
     own_arguments.hide(config.secrets())  # the switch's processes inherit the command line
-    _check_usage(values)
+    for option in (*SETTINGS.values(), _RESET):
+        if values.flag("--keep-settings") and values.flag(option.name):
+            raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
     lock = _lock_or_none(run_dir, uid)
     if lock is None:
-        return already_up.main(values, run_dir, config)
+        return already_up.apply(values, run_dir, config)
     message = f"The switch is up in {run_dir}."
     try:
         daemon.check_address_space()
@@ -71,12 +73,9 @@ def main(values: Values) -> int:
         names = ", ".join(missing_guards)
         message += f" This kernel lacks features that confine hostile programs ({names}): see `appswitch status`."
     unserved_count = len(unserved_programs.running(run_dir))
-    if remark := address_range.startup_note(
-        settings.network,
-        address_range.host_networks(),
-        explicit=SwitchSpec.network in config.given,
-        cluster=settings.cluster is not None,
-    ):
+    has_range, in_cluster = SwitchSpec.network in config.given, settings.cluster is not None
+    host_networks = address_range.host_networks()
+    if remark := address_range.startup_note(settings.network, host_networks, explicit=has_range, cluster=in_cluster):
         message += f" {remark}"
     if warning := autostart.logout_warning(run_dir.path):
         message += f" {warning}."
@@ -98,12 +97,6 @@ def main(values: Values) -> int:
         remove_run_dir(run_dir, lock)
         raise
     return 0
-
-
-def _check_usage(values: Values) -> None:
-    for option in (*SETTINGS.values(), _RESET):
-        if values.flag("--keep-settings") and values.flag(option.name):
-            raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
 
 
 def _missing_features(uid: int) -> tuple[tuple[str, str], ...]:
@@ -132,10 +125,8 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
     """Lock the run directory and return the descriptor, or None if a switch is already up there."""
     deadline = time.monotonic() + _LOCK_TIMEOUT
     while True:
-        connection = client.connect(run_dir, uid=uid)
-        if connection is not None:
-            with connection:
-                return None
+        if client.is_up(run_dir, uid=uid):
+            return None
         lock = daemon.lock_run_dir(run_dir, uid)
         if lock is not None:
             return lock

@@ -62,9 +62,6 @@ def access_denial(uid: int) -> str:
 
 def _is_up(run_dir: RunDir, uid: int) -> bool:
     try:
-        connection = client.connect(run_dir, uid=uid)
+        return client.is_up(run_dir, uid=uid)
     except SwitchError:
         return False
-    if connection is not None:
-        connection.close()
-    return connection is not None

@@ -40,9 +40,7 @@ def _check_private(folder: Path) -> None:
         sticky = status.st_mode & stat.S_ISVTX and path != folder
         write_bits = stat.S_IWOTH | (stat.S_IWGRP if status.st_gid else 0)
         if status.st_uid not in (0, os.geteuid()) or (status.st_mode & write_bits and not sticky):
-            raise Refusal(
-                f"others can write to {path}, and the engine runs what is there as root: choose another --dir"
-            )
+            raise Refusal(f"others can write to {path}, and the engine runs its files as root: choose another --dir")
 
 
 def write(contents: dict[Path, bytes]) -> None:

@@ -52,8 +52,7 @@ class ControlConnection:
     def request(self, request: ControlRequest, fds: Sequence[int] = ()) -> wire.Message:
         """Send a request with any descriptors, and return the successful reply.
 
-        Raises Refused for an error reply, Disconnected if the switch closes the connection, and SwitchError on a
-        timeout.
+        Raises Refused for an error reply, Disconnected if the switch closes the connection, SwitchError on a timeout.
         """
         return self._check_reply(self._decode(self._exchange(request.message(), fds)))
 
@@ -111,46 +110,55 @@ class ControlConnection:
 def connect(run_dir: RunDir, *, uid: int) -> ControlConnection | None:
     """Connect to the switch in `run_dir` as user `uid`. Return None if none is up.
 
-    Raises SwitchError, never PermissionError, if the path is invalid, access is denied, or the switch may be another
-    user's.
+    Raises SwitchError if the path is invalid, access is denied, or the switch may be another user's.
     """
     paths.check_path(run_dir)
     try:
         paths.check_owner(run_dir, uid, shared=True)
-    except OSError as error:
-        if isinstance(error, PermissionError):
-            raise _access_error(run_dir, uid) from None
+    except PermissionError:
+        raise _access_error(run_dir, uid) from None
+    except OSError:
         return None
+    if (connection := _open(run_dir, uid)) is None:
+        return None
+    try:
+        paths.check_private(run_dir)
+        if uid and connection.uid not in (0, uid):
+            raise SwitchError(
+                f"the switch in {run_dir} runs as user {connection.uid}: use another with --run-dir, because a "
+                "switch's owner sees everything that its programs do"
+            )
+    except SwitchError:
+        connection.close()
+        raise
+    return connection
+
+
+def _open(run_dir: RunDir, uid: int) -> ControlConnection | None:
+    """Connect to the control socket. Return None if nothing listens there."""
     sock = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_CLOEXEC)
     try:
         # Only a blocking socket waits while the backlog is full (unix(7)), so Python's timeout is set afterwards.
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, struct.pack("@ll", int(TIMEOUT), 0))
         sock.connect(run_dir.control)
         sock.settimeout(TIMEOUT)
-        connection = ControlConnection(sock, run_dir)
-    except BlockingIOError:
-        sock.close()
-        raise _timeout_error(run_dir) from None
-    except (FileNotFoundError, ConnectionRefusedError):
-        sock.close()
-        return None
+        return ControlConnection(sock, run_dir)
     except OSError as error:
         sock.close()
+        if isinstance(error, (FileNotFoundError, ConnectionRefusedError)):
+            return None
+        if isinstance(error, BlockingIOError):
+            raise _timeout_error(run_dir) from None
         if isinstance(error, PermissionError):
             raise _access_error(run_dir, uid) from None
         raise SwitchError(f"cannot connect to {run_dir.control}: {error.strerror or error}") from None
-    try:
-        paths.check_private(run_dir)
-    except SwitchError:
-        sock.close()
-        raise
-    if uid and connection.uid not in (0, uid):
-        sock.close()
-        raise SwitchError(
-            f"the switch in {run_dir} runs as user {connection.uid}: use another with --run-dir, because whoever "
-            "runs a switch sees everything that its programs do"
-        )
-    return connection
+
+
+def is_up(run_dir: RunDir, *, uid: int) -> bool:
+    """Return whether a switch accepts connections in `run_dir`. Raises SwitchError as `connect` does."""
+    if (connection := connect(run_dir, uid=uid)) is not None:
+        connection.close()
+    return connection is not None
 
 
 def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
@@ -172,9 +180,8 @@ def require(run_dir: RunDir, needed: Mapping[str, str]) -> None:
         from appswitch.control.requests import GetStatus  # only a switch of an old release needs it
 
         status = request(run_dir, GetStatus())["result"]
-    if options := [
-        option for option, capability in needed.items() if capability not in capabilities.from_status(status)
-    ]:
+    supported = capabilities.from_status(status)
+    if options := [option for option, capability in needed.items() if capability not in supported]:
         raise Unsupported(
             f"the switch in {run_dir} is version {capabilities.release(status)}, "
             f"which does not support {', '.join(options)}: {_UPGRADE_ADVICE}"

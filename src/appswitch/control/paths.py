@@ -32,8 +32,6 @@ _KNOWN_DIRECTORIES = ("table", "stats", "state", "l", "shared")
 class RunDir:
     """The paths in and beside a run directory."""
 
-    __slots__ = ("path",)
-
     def __init__(self, path: str) -> None:
         try:
             self.path = os.path.abspath(path)
@@ -42,6 +40,20 @@ class RunDir:
                 f"the run directory {path} is invalid, because the current directory was removed: give its "
                 "absolute path"
             ) from None
+        self.control = f"{self.path}/control.sock"
+        self.api = f"{self.path}/api.sock"
+        self.lock = f"{self.path}/switch.lock"
+        self.log = f"{self.path}/switch.log"
+        self.table = f"{self.path}/table"
+        self.stats = f"{self.path}/stats"
+        self.state = f"{self.path}/state"
+        self.pids = f"{self.path}/state/pids"
+        self.resolv_conf = f"{self.path}/resolv.conf"
+        # These are beside the directory, because they outlive the switch.
+        self.last_log = f"{self.path}.log"  # the previous switch's log
+        self.last_failure = f"{self.path}.failure"  # why the previous switch stopped by itself (last_failure.py)
+        self.unserved = f"{self.path}.unserved"  # the programs that have outlived their switch (unserved_programs.py)
+        self.standby = f"{self.path}.standby"  # for the process that serves programs while the switch is down
 
     def __eq__(self, other: object) -> bool:
         return isinstance(other, RunDir) and self.path == other.path
@@ -51,62 +63,6 @@ class RunDir:
 
     def __str__(self) -> str:
         return self.path
-
-    @property
-    def control(self) -> str:
-        return f"{self.path}/control.sock"
-
-    @property
-    def api(self) -> str:
-        return f"{self.path}/api.sock"
-
-    @property
-    def lock(self) -> str:
-        return f"{self.path}/switch.lock"
-
-    @property
-    def log(self) -> str:
-        return f"{self.path}/switch.log"
-
-    @property
-    def last_log(self) -> str:
-        """The log of the previous switch, kept after it has stopped."""
-        return f"{self.path}.log"
-
-    @property
-    def last_failure(self) -> str:
-        """The file that says why the previous switch stopped by itself (last_failure.py)."""
-        return f"{self.path}.failure"
-
-    @property
-    def unserved(self) -> str:
-        """The file that lists the programs that have outlived their switch (unserved_programs.py)."""
-        return f"{self.path}.unserved"
-
-    @property
-    def standby(self) -> str:
-        """The directory of the process that serves programs while the switch is down (standby/)."""
-        return f"{self.path}.standby"
-
-    @property
-    def table(self) -> str:
-        return f"{self.path}/table"
-
-    @property
-    def stats(self) -> str:
-        return f"{self.path}/stats"
-
-    @property
-    def state(self) -> str:
-        return f"{self.path}/state"
-
-    @property
-    def pids(self) -> str:
-        return f"{self.path}/state/pids"
-
-    @property
-    def resolv_conf(self) -> str:
-        return f"{self.path}/resolv.conf"
 
 
 def user_run_dir(environ: Mapping[str, str], uid: int) -> RunDir:
@@ -174,7 +130,7 @@ def check_private(run_dir: RunDir) -> None:
     mode = os.stat(run_dir.path).st_mode
     if mode & _OTHERS_WRITE:
         raise SwitchError(
-            f"others can write to {run_dir} (mode {mode & 4095:o}), so its switch cannot be trusted: ask its "
+            f"others can write to {run_dir} (mode {stat.S_IMODE(mode):o}), so its switch cannot be trusted: ask its "
             f"owner to run `chmod go-w {run_dir}`, or choose another directory with --run-dir"
         )
 
@@ -253,9 +209,11 @@ def create_subdirectories(run_dir: RunDir) -> None:
 
 def is_lock(run_dir: RunDir, fd: int) -> bool:
     """Return whether `fd` refers to the directory's current lock file."""
+    return is_same_file(fd, run_dir.lock)
+
+
+def is_same_file(fd: int, path: str) -> bool:
     try:
-        on_disk = os.stat(run_dir.lock)
+        return os.path.samestat(os.fstat(fd), os.stat(path))
     except FileNotFoundError:
         return False
-    opened = os.fstat(fd)
-    return (on_disk.st_dev, on_disk.st_ino) == (opened.st_dev, opened.st_ino)

@@ -67,7 +67,7 @@ class ResolveTarget(ControlRequest, op="resolve"):
 
 
 class GetApp(ControlRequest, op="app"):
-    """Returns the programs and services of the application in `file`, and those with one of `names`."""
+    """Returns the programs and services of the application file with the digest `file`, and those in `names`."""
 
     file: str
     names: Sequence[str]
@@ -91,7 +91,10 @@ class AskHosts(ControlRequest, op="hosts"):
 
 
 class ClusterQuery(ControlRequest):
-    """A query about the last `seconds`. With `all_hosts`, the switch asks each host with `part` set, and merges."""
+    """A query about the last `seconds`. With `all_hosts`, the switch asks each host, and merges the results.
+
+    `part` is set in those forwarded queries, and asks for the host's own share.
+    """
 
     seconds: Seconds | None = None
     all_hosts: bool = False
@@ -191,7 +194,7 @@ class DescribeVeth(ControlRequest, op="launch-veth"):
 
 
 class ServeContainer(ControlRequest, op="container"):
-    """Comes from the runc wrapper, with its protocol `version`, or reports a container's `firewalled` sandbox."""
+    """Comes from the runc wrapper, with its protocol `version`, or reports a `firewalled` container namespace."""
 
     version: int | None = None
     firewalled: int | None = None

@@ -92,7 +92,10 @@ class PeerClosed(ConnectionError):
 
 
 def encode(message: Message, limit: int = REQUEST_LIMIT) -> bytes:
-    body = json.dumps(message, separators=(",", ":")).encode()
+    return _frame(json.dumps(message, separators=(",", ":")).encode(), limit)
+
+
+def _frame(body: bytes, limit: int) -> bytes:
     if len(body) > limit:
         raise MalformedMessage(f"a message of {len(body)} bytes is longer than {limit}")
     return _LENGTH.pack(len(body)) + body
@@ -104,10 +107,7 @@ _RESULT_PREFIX = b'{"ok":true,"result":'
 
 def encode_result(document: str) -> bytes:
     """Encode a successful reply whose result is the JSON text `document`."""
-    body = b"%b%b}" % (_RESULT_PREFIX, document.encode())
-    if len(body) > REPLY_LIMIT:
-        raise MalformedMessage(f"a message of {len(body)} bytes is longer than {REPLY_LIMIT}")
-    return _LENGTH.pack(len(body)) + body
+    return _frame(b"%b%b}" % (_RESULT_PREFIX, document.encode()), REPLY_LIMIT)
 
 
 def encode_parts(*values: bytes) -> bytes:
@@ -141,11 +141,7 @@ class MessageReader:
         self._fds: list[int] = []
 
     def receive(self, sock: socket.socket) -> None:
-        """Read from the socket once.
-
-        Raises BlockingIOError if there is no data, PeerClosed at end of file, and MalformedMessage for too many
-        descriptors.
-        """
+        """Read once. Raises BlockingIOError without data, PeerClosed at EOF, MalformedMessage for too many fds."""
         data, fds = receive_with_fds(sock, max_fds=FDS_LIMIT)
         self._fds += fds
         if not data:

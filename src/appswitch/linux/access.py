@@ -60,7 +60,7 @@ def ptrace_refusal() -> str:
             yield str(error.strerror)
 
     output = _run_as_sibling(try_seize)
-    return "" if output == _OK else output or "whoever tries it is killed"
+    return "" if output == _OK else output or "a process that tries it is killed"
 
 
 def _run_as_sibling(inspect: Callable[[_TestProgram], Iterator[str]]) -> str:

@@ -60,7 +60,7 @@ FEATURES = {
         needed=True,
     ),
     ACCESS: Feature(
-        "Linux 5.6, and allowed by what is around the switch",
+        "Linux 5.6, and a container or sandbox that allows it",
         refusal(("pidfd_open", "pidfd_getfd", "kcmp", "process_vm_readv", "process_vm_writev")),
         needed=True,
     ),

@@ -5,8 +5,6 @@ It is small and avoids named tuples, because every `appswitch run` waits for its
 
 from collections.abc import Callable, Iterable, Sequence
 
-RUN_DIR_HELP = "directory of the switch (default: $APPSWITCH_RUN_DIR, else your own switch's)"
-
 
 class UsageError(Exception):
     """The command line is invalid. The message is one sentence."""
@@ -22,7 +20,7 @@ class Option:
     """An option's definition.
 
     Without a `metavar` it is a flag that takes no value. `choices` restricts its values. With `many` it may be
-    repeated.
+    repeated. With `optional` its value may be omitted, and can only be given after an equals sign.
     """
 
     def __init__(
@@ -33,7 +31,6 @@ class Option:
         choices: tuple[str, ...] = (),
         many: bool = False,
         short: str = "",
-        # The value may be omitted, and can only be given after an equals sign.
         optional: bool = False,
     ) -> None:
         self.name, self.metavar, self.help, self.choices = name, metavar, help, choices
@@ -41,12 +38,13 @@ class Option:
 
 
 class Values:
-    """A parsed command line: the values of each option in order, and the positional arguments in `words`."""
+    """A parsed command line: the values of each option in order, and the positional arguments in `args`."""
 
     def __init__(self, by_option: dict[str, list[str]], args: list[str]) -> None:
         self._by_option, self.args = by_option, args
 
     def flag(self, name: str) -> bool:
+        """Return whether the option was given, with or without a value."""
         return name in self._by_option
 
     def one(self, name: str) -> str | None:
@@ -71,7 +69,7 @@ class Values:
         self._by_option.setdefault(name, []).append(value)
 
 
-RUN_DIR = Option("--run-dir", "DIR", RUN_DIR_HELP)
+RUN_DIR = Option("--run-dir", "DIR", "directory of the switch (default: $APPSWITCH_RUN_DIR, else your own switch's)")
 HELP = Option("--help", "", "show this help", short="-h")
 
 
@@ -87,11 +85,7 @@ def parse(
     Options end at `--` or at the first positional argument. With `mixed`, they may follow positional arguments, until
     `starts_command` returns true for the positional arguments so far.
     """
-    known = {}
-    for option in options:
-        known[option.name] = option
-        if option.short:
-            known[option.short] = option
+    known = {name: option for option in options for name in (option.name, option.short) if name}
     by_option: dict[str, list[str]] = {}
     rest, args = list(argv), []
     while rest:

@@ -7,22 +7,20 @@ from __future__ import annotations
 
 import json
 from functools import lru_cache
-from json.encoder import encode_basestring_ascii as _text
+from json.encoder import encode_basestring_ascii as _quote
 from typing import Any
 
-_format_key = lru_cache(maxsize=1024)(lambda key: f"{_text(key)}: ")
+_format_key = lru_cache(maxsize=1024)(lambda key: f"{_quote(key)}: ")
 
 
 def indented(value: Any, _newline: str = "\n") -> str:
-    """Return `value` as indented JSON. It may contain dicts with string keys, lists, strings, numbers, bools and
-    None.
-    """
+    """Return `value` as indented JSON. Its dicts must have string keys. `_newline` carries the indent in recursion."""
     if type(value) is str:
-        return _text(value)
+        return _quote(value)
     inner = f"{_newline}  "
     if type(value) is dict and value:
         items = [
-            _format_key(key) + (_text(item) if type(item) is str else indented(item, inner))
+            _format_key(key) + (_quote(item) if type(item) is str else indented(item, inner))
             for key, item in value.items()
         ]
         return f"{{{inner}{f',{inner}'.join(items)}{_newline}}}"

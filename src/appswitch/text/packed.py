@@ -26,9 +26,7 @@ class _ScalarUnpacker(msgpack.Unpacker):  # type: ignore[misc]
 
 
 def scalars(data: bytes, *, raw: bool) -> msgpack.Unpacker:
-    """Return an unpacker that unpacks only scalars. Read lists and maps by `read_array_header` and
-    `read_map_header`.
-    """
+    """Return an unpacker that unpacks only scalars. Lists and maps need `read_array_header` and `read_map_header`."""
     size = max(1, len(data))
     if msgpack.Unpacker.__module__ == "msgpack.fallback":
         unpacker = _ScalarUnpacker(raw=raw, max_buffer_size=size)

@@ -1,4 +1,4 @@
 """The web page of `appswitch ui`, which draws a map of services and traffic (docs/map.md).
 
-`page/` runs in the browser. `site.py` serves it and proxies the switch's API, and `access.py` authenticates requests.
+`page/` runs in the browser. `site.py` authenticates its requests, serves it and proxies the switch's API.
 """

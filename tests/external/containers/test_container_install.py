@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.cli.checks import containers as checks
+from appswitch.cli.checks import host as checks
 from appswitch.container import install
 from appswitch.container.engine_settings import ENGINES, edited
 from support import modes

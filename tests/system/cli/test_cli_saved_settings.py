@@ -5,7 +5,7 @@ from pathlib import Path
 import pytest
 
 from appswitch.cli import options, up
-from appswitch.cli.settings import running, sources, startup
+from appswitch.cli.settings import already_up, sources, startup
 from appswitch.cli.settings import saved as saved_settings
 from appswitch.control.paths import RunDir
 from appswitch.switch.settings.spec import SWITCH_SETTINGS
@@ -54,13 +54,13 @@ def test_every_option_is_restored_and_compared(tmp_path: Path) -> None:
     )
     run_dir, names = RunDir(str(tmp_path)), {setting.key for setting in SWITCH_SETTINGS}
 
-    def start(text: str, saved: dict) -> running.RunningSwitch:
+    def start(text: str, saved: dict) -> already_up.RunningSwitch:
         settings, saved, *_ = saved_settings.merge(given(tmp_path, text), saved)
         values = startup.standalone(settings, run_dir, 1000).comparable()
-        return running.RunningSwitch(run_dir, values, saved, None)
+        return already_up.RunningSwitch(run_dir, values, saved, None)
 
     def different(first: str, second: str, *reset: str) -> set[str]:
-        return set(running.compare(start(first, {}), given(tmp_path, second), reset).different)
+        return set(already_up.compare(start(first, {}), given(tmp_path, second), reset).different)
 
     assert start("", start(everything, {}).options) == start(everything, {})
     assert different("", everything) == different(everything, "", "all") == names

@@ -4,7 +4,7 @@ import os
 
 import pytest
 
-from appswitch.cli import following, logs
+from appswitch.cli import listing, logs
 from appswitch.cli.listing import row_filter
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import GrowingTable
@@ -39,7 +39,7 @@ def test_mistakes_are_reported():
             row_filter(COLUMNS, [text])
     for text in ("-1m", "1y", "", "9" * 99 + "s"):
         with pytest.raises(UsageError, match="--since takes a number of seconds, or a time such as"):
-            following.main(Values({"--since": [text]}, []), COLUMNS, ListFlows())
+            listing.show_history(Values({"--since": [text]}, []), COLUMNS, ListFlows())
 
 
 @pytest.mark.parametrize("name", ["web", "n" * 63])

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from appswitch.cli import key, options
+from appswitch.cli import ask, key, options
 from appswitch.cluster.ring import Ring
 from appswitch.cluster.ring import name_of as key_name
 from appswitch.gossip.member import MemberState
@@ -70,6 +70,6 @@ def test_a_host_that_misses_a_change_of_keys_is_named(
         return {"result": asyncio.run(changes.answer(message.action, message.key, force=False))}
 
     monkeypatch.setattr(key_changes, "CONFIRM_TIMEOUT", 0)
-    monkeypatch.setattr(key, "connect_switch", lambda *_, **__: nullcontext(SimpleNamespace(request=request)))
+    monkeypatch.setattr(ask, "connect_switch", lambda *_, **__: nullcontext(SimpleNamespace(request=request)))
     assert key.main(options.read(key.COMMAND, ["use", key_name(b"n" * 32)])) == 3
     assert "not confirmed the change: silent" in capfd.readouterr().err

@@ -1,4 +1,7 @@
-"""`appswitch app`: declares the command, checks which options suit the subcommand, and dispatches to it."""
+"""`appswitch app`: declares the command, checks which options suit the subcommand, and dispatches to it.
+
+A part is one entry of the application file. A copy is one running instance of that file.
+"""
 
 from __future__ import annotations
 
@@ -42,9 +45,8 @@ def main(values: Values) -> int:
         problem = f"unknown subcommand {name[:80]!r}{hint}" if name else "missing subcommand"
         raise UsageError(f"{problem}: use {', '.join(_SUBCOMMANDS)}")
     subcommand = _SUBCOMMANDS[name]
-    for option in sorted(
-        {option for other in _SUBCOMMANDS.values() for option in other.options} - {*subcommand.options}
-    ):
+    all_options = {option for other in _SUBCOMMANDS.values() for option in other.options}
+    for option in sorted(all_options.difference(subcommand.options)):
         if values.flag(option):
             accepted_by = ", ".join(other for other in _SUBCOMMANDS if option in _SUBCOMMANDS[other].options)
             hint = {"--follow": "; --file names the file"}.get(option, "")
@@ -76,7 +78,7 @@ COMMAND = Command(
         Option("--to", "DIR", "export: where to write the units (default: systemd's folder)"),
         Option("--user", "USER", "export: write system units that run as this user"),
         Option("--file", "FILE", "the file, or its folder (default: app.toml or Procfile, here or above)"),
-        Option("--as", "NAME", "the copy's name (default: the file's name, after that of a git worktree)"),
+        Option("--as", "NAME", "the copy's name (default: the application's, prefixed by a git worktree's name)"),
         OUTPUT,
         RUN_DIR,
     ),
@@ -110,6 +112,5 @@ Exit code 1: a part has failed or is not ready in time. `run` and `exec` exit as
 JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links}]; check: [{app, part, name, kind, instances,
 needs, links, folder, command}].""",
     takes_args=True,
-    mixed=True,
     starts_command=lambda args: (args[0], len(args)) in (("run", 2), ("exec", 3)),
 )

@@ -52,9 +52,7 @@ def find(values: Values) -> tuple[StateDir, CopyRecord]:
                 raise SwitchError(f"{copy.name} is a copy of {record.file}: run this command there, or give --file")
     else:
         location = file or _search_start(values)
-        matches = [
-            (copy, record) for copy, record in known if location in (Path(record.file), Path(record.file).parent)
-        ]
+        matches = [(copy, each) for copy, each in known if location in (Path(each.file), Path(each.file).parent)]
     live = [(copy, record) for copy, record in matches if is_live(copy, record)]
     if len(live or matches) == 1:
         return (live or matches)[0]
@@ -65,7 +63,7 @@ def find(values: Values) -> tuple[StateDir, CopyRecord]:
         if record.name == plan.name:
             return copy, record
     if live:
-        _single_name([record.name for _, record in live])
+        _single_name([record.name for _, record in live])  # raises, because several are running
     return StateDir(run_dirs(values)[0], plan.name, os.environ), CopyRecord(plan.name, plan.file, ended=True)
 
 
@@ -80,9 +78,8 @@ def current_record(copy: StateDir, saved: CopyRecord) -> CopyRecord:
 def not_running_message(values: Values, record: CopyRecord) -> str:
     """Return the "not running" message. It lists other copies, because this folder may have been moved or renamed."""
     others = [other.name for copy, other in known_copies(values) if other.name != record.name and is_live(copy, other)]
-    return f"{record.name} is not running" + (
-        f"; `appswitch app ps --all` lists {', '.join(others[:5])}" if others else ""
-    )
+    hint = f"; `appswitch app ps --all` lists {', '.join(others[:5])}" if others else ""
+    return f"{record.name} is not running{hint}"
 
 
 def is_live(copy: StateDir, record: CopyRecord) -> bool:

@@ -25,10 +25,8 @@ class Printer:
     def __init__(self, names: Iterable[str], fd: int) -> None:
         self._fd, self._colors = fd, {name: index for index, name in enumerate(names)}
         self._width = max(map(len, self._colors), default=0)
-        is_color_terminal = os.isatty(fd) and os.environ.get("TERM") != "dumb"
-        self._has_color = not os.environ.get("NO_COLOR") and (
-            is_color_terminal or os.environ.get("FORCE_COLOR", "0") != "0"
-        )
+        wants_color = (os.isatty(fd) and os.environ.get("TERM") != "dumb") or os.environ.get("FORCE_COLOR", "0") != "0"
+        self._has_color = wants_color and not os.environ.get("NO_COLOR")
         self._encoding = getattr(sys.stdout, "encoding", None) or "utf-8"
 
     def lines(self, lines: Iterable[LogLine]) -> None:
@@ -39,9 +37,8 @@ class Printer:
         """Print each failed instance with its last log lines."""
         for row in rows:
             if row.has_failed:
-                outcome = (
-                    "failed" if row.state == status.FAILED else f"has failed {row.failures} times, and is restarted"
-                )
+                restarting = f"has failed {row.failures} times, and is restarted"
+                outcome = "failed" if row.state == status.FAILED else restarting
                 detail = f" ({logs.clean(row.detail)})" if row.state in (status.FAILED, status.RESTARTING) else ""
                 heading = "Its last lines:" if row.last_lines else "It wrote nothing."
                 self.write(f"appswitch: {row.name} {outcome}{detail}. {heading}\n")
@@ -58,6 +55,7 @@ class Printer:
                 raise OutputClosed from None
 
     def _format(self, line: LogLine) -> str:
+        # A note comes from AppSwitch, such as "stopped", and not from the part itself.
         prefix = f"{line.name:<{self._width}} {'*' if line.is_note else '|'}"
         if not self._has_color:
             return f"{prefix} {logs.COLOR.sub('', line.text)}".rstrip() + "\n"

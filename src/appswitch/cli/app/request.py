@@ -9,8 +9,8 @@ from __future__ import annotations
 import os
 import signal
 import time
-from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import contextmanager, suppress
 
 from appswitch.app import diagnosis, readiness, state, status
 from appswitch.app.logs import LogLine
@@ -71,7 +71,7 @@ class StartRequest:
             socket_or_lock = connect_or_lock(self.state)
             self.has_joined = not isinstance(socket_or_lock, int)
             if isinstance(socket_or_lock, int):
-                with open(socket_or_lock, "rb"):
+                with open(socket_or_lock, "rb"):  # no runner is up, and this is its lock; the block closes our copy
                     self._prepare()
                     try:
                         socket_or_lock = server.spawn(self.state, socket_or_lock, self.plan)
@@ -80,21 +80,16 @@ class StartRequest:
             session = self.session = Session(self.state, socket_or_lock, forward_lines)
             if self.has_joined and not self._may_join(session):
                 continue
-            request = {
-                "plan": self.plan,
-                "start": self.keys,
-                "restart": self._restart,
-                "distributed": self._distributed,
-            }
             if self._for_command and self.has_joined:
-                session.send("hold")
+                session.send("hold")  # keeps the copy up while the command runs
                 self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
             else:
-                session.send("up", **request, env=app_copy.environment(), follow=follow)
-            session.wait(lambda: True)
+                request = {"plan": self.plan, "start": self.keys, "restart": self._restart}
+                session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
+            session.wait(lambda: True)  # for the reply
             if not (self.has_joined and session.is_ending):
                 return session
-            session.wait()
+            session.wait()  # the runner is exiting: wait for that, then spawn a new one
             session.close()
 
     def _prepare(self) -> None:
@@ -105,7 +100,7 @@ class StartRequest:
         observed = self._observe()
         was_killed = record.is_of_this_boot and not record.ended and any(row.pid for row in record.parts)
         if was_killed or any(program.managed for program in observed.own_programs(plan.digest)):
-            print_stderr(f"the last runner of {plan.name} was killed: stopping the parts that it left", 0)
+            print_stderr(f"the last runner of {plan.name} was killed: stopping the parts that it left")
             stop.stop_leftovers(self.state, record, None, STOP_TIMEOUT)
             observed = self._observe()
         self._check_conflicts(observed, distributed=self._distributed)
@@ -133,7 +128,7 @@ class StartRequest:
             self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)
             rows = (diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in session.rows)
             if lost := [row.key for row in rows if row.state == status.DISCONNECTED and row.key in self.keys]:
-                print_stderr(f"restarting the parts that have lost their switch: {', '.join(dict.fromkeys(lost))}", 0)
+                print_stderr(f"restarting the parts that have lost their switch: {', '.join(dict.fromkeys(lost))}")
                 self._restart += lost
         return True
 
@@ -145,23 +140,21 @@ class StartRequest:
         """Raise SwitchError if the application's names are in use. Skip the parts that run without the runner."""
         if problem := readiness.name_conflict(self.plan, observed):
             raise SwitchError(problem)
-        for name, hosts in () if distributed else readiness.names_on_other_hosts(self.plan, observed).items():
-            advice = (
-                f"run the command in it with `appswitch run --name {name} -- CMD`"
-                if self._for_command
-                else "add parts to it with `appswitch app up --only PART`"
-            )
+        if not distributed and (elsewhere := readiness.names_on_other_hosts(self.plan, observed)):
+            name, hosts = next(iter(elsewhere.items()))
+            advice = "add parts to it with `appswitch app up --only PART`"
+            if self._for_command:
+                advice = f"run the command in it with `appswitch run --name {name} -- CMD`"
             raise SwitchError(
                 f"{name} already runs on {', '.join(hosts)}: {advice}, or give this copy another name with --as NAME"
             )
-        unmanaged = {
-            program.label: program.pid for program in observed.own_programs(self.plan.digest) if not program.managed
-        }
+        programs = observed.own_programs(self.plan.digest)
+        unmanaged = {program.label: program.pid for program in programs if not program.managed}
         for key in [key for key in self.keys if self.plan.parts[key].label in unmanaged]:
             pid = unmanaged[self.plan.parts[key].label]
             if key in self._restart:
                 raise SwitchError(f"{key} was started by systemd or `appswitch app exec` (pid {pid}): restart it there")
-            print_stderr(f"{key} runs already, by systemd or `appswitch app exec` (pid {pid})", 0)
+            print_stderr(f"{key} runs already, by systemd or `appswitch app exec` (pid {pid})")
             self.keys.remove(key)
 
     def wait_until_settled(self, timeout: float) -> int:
@@ -172,7 +165,7 @@ class StartRequest:
             caught.append(signum)
             session.send("watch")  # the reply wakes up the wait
 
-        with SignalHandlers(on_interrupt, INTERRUPTS):
+        with handling_signals(on_interrupt, INTERRUPTS):
             session.wait(lambda: bool(caught) or not status.unsettled(session.rows, self.keys), timeout)
         return caught[0] if caught else 0
 
@@ -207,7 +200,7 @@ class StartRequest:
             if session.is_ending and time.monotonic() - started_at > REPEAT_DELAY:
                 session.send("down", keys=None, timeout=0)
 
-        with SignalHandlers(kill, INTERRUPTS):
+        with handling_signals(kill, INTERRUPTS):
             session.send("release")
             session.wait(lambda: not session.is_ending)
         if session.is_closed and not session.has_ended:
@@ -216,21 +209,16 @@ class StartRequest:
 
 def runner_died_error(copy: StateDir) -> SwitchError:
     return SwitchError(
-        f"the runner of {copy.name} was killed or has crashed (see {copy.runner_log}): `appswitch app up` starts anew"
+        f"the runner of {copy.name} was killed or has crashed (see {copy.runner_log}): `appswitch app up` restarts it"
     )
 
 
-class SignalHandlers:
-    """A context manager that installs one handler for several signals, and restores the previous handlers."""
-
-    def __init__(self, handler: Callable[[int, object], object], signums: Collection[int]) -> None:
-        self._handler = handler
-        self._previous = {signum: signal.getsignal(signum) for signum in signums}
-
-    def __enter__(self) -> None:
-        for signum in self._previous:
-            signal.signal(signum, self._handler)
-
-    def __exit__(self, *_: object) -> None:
-        for signum, previous in self._previous.items():
-            signal.signal(signum, previous)
+@contextmanager
+def handling_signals(handler: Callable[[int, object], object], signums: Collection[int]) -> Iterator[None]:
+    """Install one handler for several signals, and restore the previous handlers afterwards."""
+    previous = {signum: signal.signal(signum, handler) for signum in signums}
+    try:
+        yield
+    finally:
+        for signum, previous_handler in previous.items():
+            signal.signal(signum, previous_handler)

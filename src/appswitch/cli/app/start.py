@@ -1,6 +1,7 @@
 """`appswitch app up`, `restart` and `run`: the subcommands that start parts, the entries of an application file.
 
-They send a `StartRequest` to the runner, the background process that supervises the application's parts.
+They send a `StartRequest` to the runner, the background process that supervises the application's parts. An
+application is "distributed" if some of its parts run on other hosts (--only).
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
-from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, SignalHandlers, StartRequest, runner_died_error
+from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
@@ -36,7 +37,9 @@ def up(values: Values, args: list[str]) -> int:
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load(values)
     keys = plan.select(args, with_needs=not distributed)
     request = StartRequest(app_copy.ensure_switch(values, plan), plan, keys, distributed=distributed)
-    return _start_detached(request, timeout) if values.flag("--detach") else _start_attached(request, is_all=not args)
+    if values.flag("--detach"):
+        return _start_detached(request, timeout)
+    return _start_attached(request, all_parts=not args)
 
 
 def restart(values: Values, args: list[str]) -> int:
@@ -53,16 +56,16 @@ def restart(values: Values, args: list[str]) -> int:
     if record.distributed:
         observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
         moved = {key for key in set(selected) - running if readiness.other_hosts(plan.parts[key], observed)}
-        if foreign := [key for key in selected if key not in started or key in moved]:
-            if args or foreign == selected:
+        if elsewhere := [key for key in selected if key not in started or key in moved]:
+            if args or elsewhere == selected:
                 raise SwitchError(
-                    f"{foreign[0]} does not run on this host: restart it where it runs, or add it here with "
-                    f"`appswitch app up -d --only {foreign[0]}`"
+                    f"{elsewhere[0]} does not run on this host: restart it where it runs, or add it here with "
+                    f"`appswitch app up -d --only {elsewhere[0]}`"
                 )
-            selected = [key for key in selected if key not in foreign]
+            selected = [key for key in selected if key not in elsewhere]
     keys = plan.select(selected, with_needs=not record.distributed) if selected else []
     request = StartRequest(run_dir, plan, keys, distributed=record.distributed, restart=selected)
-    return _start_detached(request, timeout, keep_always=False)
+    return _start_detached(request, timeout, outlive_foreground=False)
 
 
 def run(values: Values, command: list[str]) -> int:
@@ -87,25 +90,26 @@ def run(values: Values, command: list[str]) -> int:
             request.release()
             return print_stderr(f"{plan.name} did not start, so the command was not run", 125)
         request.is_quiet = True
-        code = _run_and_wait(argv, env) if not session.is_kept else None
+        # If the application stays up by itself, this process can become the command. Otherwise it must stop it later.
+        code = None if session.is_kept else _run_and_wait(argv, env)
         request.release()
     if code is None:
         become(argv, env)
     return code
 
 
-def _start_detached(request: StartRequest, timeout: float, *, keep_always: bool = True) -> int:
+def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground: bool = True) -> int:
     """Start the parts, wait until they are ready, print their URLs, and leave them running.
 
-    Without `keep_always`, an application that another command runs in the foreground still stops with that command.
+    Without `outlive_foreground`, an application that runs in another command's foreground still stops with it.
     """
     with closing(request.open(lambda _, lines: request.errors.lines(lines))) as session:
         if signum := request.wait_until_settled(timeout):
             request.release()
             return 128 + signum
-        if keep_always or not request.has_joined:
-            session.send("keep")
-        session.send("watch")
+        if outlive_foreground or not request.has_joined:
+            session.send("keep")  # the runner continues after this command has exited
+        session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         has_problems = request.report_problems(timeout)
         for link in dict.fromkeys(link for row in session.rows if row.state == status.READY for link in row.urls):
@@ -115,13 +119,13 @@ def _start_detached(request: StartRequest, timeout: float, *, keep_always: bool 
     return int(has_problems)
 
 
-def _start_attached(request: StartRequest, *, is_all: bool) -> int:
+def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them."""
     printer, plan = Printer(request.names, 1), request.plan
     links = (url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
     interrupt_times: list[float] = []
-    keys = None if is_all else request.keys
+    keys = None if all_parts else request.keys
 
     def on_lines(_: str, lines: list[LogLine]) -> None:
         nonlocal pending_links
@@ -139,13 +143,10 @@ def _start_attached(request: StartRequest, *, is_all: bool) -> int:
 
     def has_stopped() -> bool:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
-        return (
-            bool(interrupt_times)
-            and not session.is_ending
-            and all(row.state != status.STOPPING for row in session.rows)
-        )
+        is_stopping = session.is_ending or any(row.state == status.STOPPING for row in session.rows)
+        return bool(interrupt_times) and not is_stopping
 
-    with closing(request.open(on_lines, follow=keys)) as session, SignalHandlers(on_interrupt, INTERRUPTS):
+    with closing(request.open(on_lines, follow=keys)) as session, handling_signals(on_interrupt, INTERRUPTS):
         on_lines("", [])
         session.wait(has_stopped)
     if session.warning:
@@ -167,9 +168,10 @@ def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
     def unless_ignored(*signums: int) -> list[int]:
         return [signum for signum in signums if signal.getsignal(signum) != signal.SIG_IGN]
 
-    with SignalHandlers(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
+    with handling_signals(lambda *_: None, unless_ignored(signal.SIGINT, signal.SIGQUIT)):
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         child = subprocess.Popen(argv, env=env, close_fds=False)
-        with SignalHandlers(lambda signum, _: child.send_signal(signum), unless_ignored(signal.SIGTERM, signal.SIGHUP)):
+        forwarded = unless_ignored(signal.SIGTERM, signal.SIGHUP)
+        with handling_signals(lambda signum, _: child.send_signal(signum), forwarded):
             code = child.wait()
     return code if code >= 0 else 128 - code

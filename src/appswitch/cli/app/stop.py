@@ -1,7 +1,7 @@
 """`appswitch app down`: stops the parts of an application, which are the entries of its file.
 
 Normally the application's runner, the process that supervises them, does that. If it has died, this module stops the
-leftover processes itself.
+leftover processes itself. A copy is one running application, and `keys` selects some of its parts, or all if None.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ def down(values: Values, args: list[str]) -> int:
     keys = select_parts(values, record, args) if args else None
     is_ours = (stored := copy.read()) is None or stored.digest == record.digest
     if not (is_ours and app_copy.is_live(copy, record)):
-        print_stderr(app_copy.not_running_message(values, record), 0)
+        print_stderr(app_copy.not_running_message(values, record))
     if is_ours:
         survivors = _ask_runner(copy, record, keys, timeout)
         if survivors is None:

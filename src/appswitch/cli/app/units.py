@@ -44,21 +44,20 @@ def export(values: Values, args: list[str]) -> int:
         raise UsageError("the only format is systemd: appswitch app export systemd [--only PART...]")
     if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
-    plan, site = app_copy.load(values), _site(values)
-    units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), site)
+    plan, settings = app_copy.load(values), _unit_settings(values)
+    units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), settings)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
-    folder = Path(values.one("--to") or ("/etc/systemd/system" if site.is_system else f"{config}/systemd/user"))
+    folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))
     if too_long := next((name for name in units if len(name) > _MAX_UNIT_NAME), None):
         raise SwitchError(f"the unit name {too_long} is too long: shorten the names of the application and its parts")
     try:
         previous = _earlier_export(plan, folder)
-        unit_dirs = [folder, *(Path(vendor, "system" if site.is_system else "user") for vendor in _VENDOR_FOLDERS)]
+        unit_dirs = [folder, *(Path(vendor, "system" if settings.is_system else "user") for vendor in _VENDOR_FOLDERS)]
         for path in (unit_dir / name for name in units for unit_dir in unit_dirs):
             if os.path.lexists(path) and _exported_from(path, plan.name) is None:
                 raise SwitchError(f"{path} exists, and is not this application's: choose another name with --as")
-        storage.write_all(
-            [storage.File(str(folder / name), text.encode(), 0o644) for name, text in units.items()], 0o755
-        )
+        files = [storage.File(str(folder / name), text.encode(), 0o644) for name, text in units.items()]
+        storage.write_all(files, 0o755)
         for name in previous - units.keys():
             (folder / name).unlink()
     except OSError as error:
@@ -66,11 +65,11 @@ def export(values: Values, args: list[str]) -> int:
     for name in units:
         print_status(str(folder / name))
     for name in sorted(previous - units.keys()):
-        print_stderr(f"removed {folder / name}", 0)
+        print_stderr(f"removed {folder / name}")
     # The stop comes first, while systemd still knows the units that were removed.
     steps = [*([f"stop {plan.name}.target"] if previous else []), "daemon-reload", f"enable --now {plan.name}.target"]
-    systemctl = "systemctl" if site.is_system else "systemctl --user"
-    return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`", 0)
+    systemctl = "systemctl" if settings.is_system else "systemctl --user"
+    return print_stderr(f"start it with `{'; '.join(f'{systemctl} {step}' for step in steps)}`")
 
 
 def _earlier_export(plan: Plan, folder: Path) -> set[str]:
@@ -84,7 +83,7 @@ def _earlier_export(plan: Plan, folder: Path) -> set[str]:
     return set(files)
 
 
-def _site(values: Values) -> systemd.UnitSettings:
+def _unit_settings(values: Values) -> systemd.UnitSettings:
     """Describe where the units will run: as system or user units, under which switch, and as which user."""
     user, uid = values.one("--user"), os.geteuid()
     if user is not None and not re.fullmatch(r"\w[\w.-]{0,254}", user, re.ASCII):
@@ -92,18 +91,19 @@ def _site(values: Values) -> systemd.UnitSettings:
     is_system, run_dir = uid == 0 or user is not None, app_copy.run_dirs(values)[0]
     is_named = paths.explicit_run_dir(values.one("--run-dir"), os.environ) is not None
     if is_system and (run_dir.path == paths.SYSTEM_RUN_DIR or not is_named):
-        switch, has_unit = ["--switch", "system"], True
+        switch, switch_has_unit = ["--switch", "system"], True
     elif run_dir == paths.user_run_dir(os.environ, uid):
-        switch, has_unit = ["--switch", "own"], not is_system
+        switch, switch_has_unit = ["--switch", "own"], not is_system
     else:  # includes root's switch in user units, where `--switch system` would fail until that switch is up
-        switch, has_unit = ["--run-dir", run_dir.path], False
-    python, flag, *rest = own_command()
+        switch, switch_has_unit = ["--run-dir", run_dir.path], False
+    python, flag, *rest = own_command()  # `rest` is the path of our script, or `-m MODULE`
     command = [os.path.abspath(rest[0])] if len(rest) == 1 and os.access(rest[0], os.X_OK) else [python, flag, *rest]
     group = None
-    if user is not None and has_unit:
+    if user is not None and switch_has_unit:
         with suppress(KeyError):
             group = grp.getgrnam(_GROUP).gr_name
-    return systemd.UnitSettings(command, switch, os.environ.get("PATH", os.defpath), is_system, has_unit, user, group)
+    search_path = os.environ.get("PATH", os.defpath)
+    return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group)
 
 
 def _exported_from(path: Path, name: str) -> str | None:
@@ -148,14 +148,7 @@ def _wait_for_system_switch(values: Values) -> None:
     run_dir, uid = paths.explicit_run_dir(values.one("--run-dir"), os.environ), os.geteuid()
     if uid == 0 or run_dir != RunDir(paths.SYSTEM_RUN_DIR) or os.environ.get("SYSTEMD_EXEC_PID") != str(os.getpid()):
         return
-
-    def pending() -> str:
-        if (connection := client.connect(RunDir(paths.SYSTEM_RUN_DIR), uid=uid)) is None:
-            return "the system's switch"
-        with connection:
-            return ""
-
-    _poll(pending)
+    _poll(lambda: "" if client.is_up(RunDir(paths.SYSTEM_RUN_DIR), uid=uid) else "the system's switch")
 
 
 def _unmet_needs(run_dir: RunDir, plan: Plan, part: Part, observed: Observation) -> list[Part]:
@@ -195,5 +188,5 @@ def _poll(pending: Callable[[], str]) -> None:
     while text := pending():
         if text != reported:
             reported = text
-            print_stderr(f"waiting for {text}", 0)
+            print_stderr(f"waiting for {text}")
         time.sleep(rules.poll_interval(time.monotonic() - started_at))

@@ -11,7 +11,6 @@ import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from itertools import islice
-from typing import Any
 
 from appswitch.app import diagnosis, logs, readiness
 from appswitch.app.file.document import EXTERNAL
@@ -23,11 +22,10 @@ from appswitch.cli.app import stop
 from appswitch.cli.app.output import Printer
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import UsageError, Values
-from appswitch.cli.output import report
+from appswitch.cli.output import Row, report
 from appswitch.control.errors import SwitchError
 from appswitch.text.number import whole
 
-Row = dict[str, Any]
 _LINES_PER_WRITE = 500
 
 
@@ -41,10 +39,14 @@ def ps(values: Values, _: list[str]) -> int:
         copies = [app_copy.find(values)]
     rows = [row for copy, record in copies for row in _rows(copy, record)]
     if not rows and values.one("--output") != "json":
-        return print_stderr(
-            "no application is running" if values.flag("--all") else app_copy.not_running_message(values, copies[0][1]),
-            0,
-        )
+        if values.flag("--all"):
+            return print_stderr("no application is running")
+        [(_copy, record)] = copies
+        return print_stderr(app_copy.not_running_message(values, record))
+    return _report_columns(values, rows, columns)
+
+
+def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
     return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
 
 
@@ -55,14 +57,10 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
         observed = readiness.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
         if missing := {each.name for each in observed.own_programs(record.digest) if each.name} - observed.hosts.keys():
             observed = readiness.observe(copy.run_dir, record.digest, {*observed.hosts, *missing})
-    ports = (
-        {
-            program.pid: sorted({each.port for each in observed.listeners_of(program)})
-            for program in observed.own_programs(record.digest)
-        }
-        if observed
-        else {}
-    )
+    ports = {}
+    if observed:
+        for program in observed.own_programs(record.digest):
+            ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
     return [
         {
             "app": record.name,
@@ -88,21 +86,20 @@ def show_logs(values: Values, args: list[str]) -> int:
     record = app_copy.current_record(copy, record)
     keys = stop.select_parts(values, record, args)
     printer = Printer((row.name for row in record.parts if row.key in keys), 1)
-    sock = copy.connect() if values.flag("--follow") and record.parts else None
     if not record.parts:
         return print_stderr(f"{record.name} has no logs: `appswitch app up` has not started it", 1)
-    if sock is None:
+    if not values.flag("--follow") or (sock := copy.connect()) is None:
         _print_stored(printer, logs.read(copy.logs, keys, tail))
         return 0
     backlog: list[logs.LogLine] = []
 
     def on_lines(key: str, lines: list[logs.LogLine]) -> None:
-        if not args or key in ("", *keys):
+        if not args or key in ("", *keys):  # "" is the application as a whole
             backlog.extend(lines)
 
     with closing(Session(copy, sock, on_lines)) as session:
         session.send("watch", follow=keys if args else None)
-        session.wait(lambda: True)
+        session.wait(lambda: True)  # for the reply
         since = time.time()
         _print_stored(printer, logs.read(copy.logs, keys, tail, until=since))
         while not session.is_closed:
@@ -134,5 +131,4 @@ def check(values: Values, _: list[str]) -> int:
         }
         for part in plan.parts.values()
     ]
-    columns = ("part", "name", "kind", "needs", "links", "command")
-    return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
+    return _report_columns(values, rows, ["part", "name", "kind", "needs", "links", "command"])

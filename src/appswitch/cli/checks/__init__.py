@@ -1,18 +1,19 @@
 """The checks of `appswitch doctor`. Each is a function that takes `HostFacts` and yields `Finding`s.
 
-`host`, `network`, `generators`, `containers` and `policy` inspect the system, and `end_to_end` runs a test program. No
-check leaves anything behind. A check function's name appears in the output of `doctor`, so it must not change.
+`host` and `network` inspect the system, and `end_to_end` runs a test program. No check leaves anything behind. A check
+function's name appears in the output of `doctor`, so it must not change.
 """
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple
 
+from appswitch.cli.output import Row
 from appswitch.cli.settings.sources import Config
 from appswitch.control.paths import RunDir
 
 OK, NOTE, PROBLEM = "ok", "note", "problem"
-Row = dict[str, Any]
 
 
 class Finding(NamedTuple):
@@ -28,13 +29,13 @@ class HostFacts(NamedTuple):
 
     uid: int
     run_dir: RunDir
-    settings: Config | None
-    status: Row
-    members: list[Row]
-    services: list[Row]
+    settings: Config | None = None
+    status: Mapping[str, Any] = {}
+    members: Sequence[Row] = ()
+    services: Sequence[Row] = ()
 
 
-def of_sentence(state: str, message: object) -> Finding:
+def from_message(state: str, message: object) -> Finding:
     """Make a finding from an error message of the form "problem: fix", which is split at its last colon."""
     text, _, fix = str(message).rpartition(": ")
     return Finding(state, text, fix) if text else Finding(state, fix)

@@ -14,7 +14,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 
 from appswitch.cli import autostart
-from appswitch.cli.checks import OK, PROBLEM, Finding, HostFacts, of_sentence
+from appswitch.cli.checks import OK, PROBLEM, Finding, HostFacts, from_message
 from appswitch.cli.options import VARIABLE_PREFIX
 from appswitch.linux import features
 
@@ -44,7 +44,7 @@ def run(facts: HostFacts) -> Iterator[Finding]:
         with _signals_deferred():
             error = _with_temporary_switch()
     switch = "the running switch" if facts.status else "a temporary switch"
-    yield of_sentence(PROBLEM, error) if error else Finding(OK, f"a test program ran and connected under {switch}")
+    yield from_message(PROBLEM, error) if error else Finding(OK, f"a test program ran and connected under {switch}")
 
 
 def _with_temporary_switch() -> str:

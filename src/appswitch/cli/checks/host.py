@@ -1,18 +1,24 @@
-"""The `appswitch doctor` checks of this host. Each function's name is the name of its check in the output."""
+"""The `appswitch doctor` checks of this host. Each public function's name is the name of its check in the output."""
 
 from __future__ import annotations
 
 import os
+import shlex
 from collections.abc import Iterator
 from pathlib import Path
 
 from appswitch import __version__
 from appswitch.cli import autostart, which_switch
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, of_sentence
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
+from appswitch.container import install
+from appswitch.container.engine_settings import ENGINES, installed
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
-from appswitch.linux import features, probe
+from appswitch.kernel import hooks
+from appswitch.launch import outer_listener
+from appswitch.linux import access, control_groups, features, probe
 from appswitch.switch import daemon, membership
+from appswitch.switch.policy import health
 from appswitch.trap import core
 
 _MIB = 1 << 20
@@ -25,11 +31,10 @@ def kernel(facts: HostFacts) -> Iterator[Finding]:
     for name, consequence in missing.items():
         feature = features.FEATURES[name]
         if feature.needed or name == features.USER_NAMESPACES:
-            yield of_sentence(PROBLEM if feature.needed or facts.uid else NOTE, consequence)
+            yield from_message(PROBLEM if feature.needed or facts.uid else NOTE, consequence)
         else:
-            yield Finding(
-                NOTE, f"no {name}: {consequence}", feature.fix or f"use a kernel that has it: {feature.since}"
-            )
+            fix = feature.fix or f"use a kernel that has it: {feature.since}"
+            yield Finding(NOTE, f"no {name}: {consequence}", fix)
     if not missing:
         yield Finding(OK, f"Linux {os.uname().release} has every feature that AppSwitch uses")
     if os.statvfs("/proc/sys").f_flag & os.ST_RDONLY:
@@ -47,23 +52,23 @@ def permissions(facts: HostFacts) -> Iterator[Finding]:
     else:
         yield Finding(OK, f"you may use {folder}")
     if denial := which_switch.access_denial(facts.uid):
-        yield of_sentence(NOTE, denial)
+        yield from_message(NOTE, denial)
     if warning := autostart.logout_warning(facts.run_dir.path):
-        yield of_sentence(NOTE, warning)
+        yield from_message(NOTE, warning)
 
 
 def switch(facts: HostFacts) -> Iterator[Finding]:
     """Check the running switch's version and health, or that a switch could start."""
     status = facts.status
     if reason := core.unavailable_reason():
-        yield of_sentence(NOTE, f"connecting is slower without the compiled core; {reason}")
+        yield from_message(NOTE, f"connecting is slower without the compiled core; {reason}")
     if not status:
         yield Finding(NOTE, f"no switch answers in {facts.run_dir}", "`appswitch up`, or the first `run`, starts one")
         try:
             daemon.check_address_space()
             membership.load(membership.file_path(facts.run_dir, os.environ, facts.uid))
         except SwitchError as error:
-            yield of_sentence(PROBLEM, error)
+            yield from_message(PROBLEM, error)
     elif (lacking := set(capabilities.CURRENT) - capabilities.from_status(status)) or status["version"] != __version__:
         text = f"{capabilities.release(status)} is up, {__version__} is installed"
         text += f"; missing capabilities: {', '.join(sorted(lacking))}" if lacking else ""
@@ -90,3 +95,72 @@ def disk(facts: HostFacts) -> Iterator[Finding]:
             yield Finding(PROBLEM, text, f"free {_MIN_FREE_BYTES // _MIB} MiB there, for the table and the log")
         else:
             yield Finding(OK, text)
+
+
+def generators(facts: HostFacts) -> Iterator[Finding]:
+    """Check which mechanisms can deliver a program's calls to the switch: seccomp, ptrace and kernel (BPF)."""
+    outer_calls = outer_listener.find()  # what another seccomp listener traps in this process; None without one
+    if outer_calls is None:
+        yield Finding(OK, "seccomp is available, and `auto` takes it")
+    else:
+        calls = f", which takes {', '.join(sorted(outer_calls))}" if outer_calls else ""
+        fix = "for faster connects, run outside of it; on WSL2, set networkingMode=nat in .wslconfig"
+        yield Finding(NOTE, f"seccomp is not available under another seccomp listener{calls}", fix)
+    if reason := access.ptrace_refusal():
+        fix = "run it without a debugger or strace, and have a container around it allow ptrace(2)"
+        yield Finding(NOTE, f"ptrace is not available ({reason})", fix)
+    else:
+        yield Finding(OK, "ptrace is available" + ("" if outer_calls is None else ", and `auto` takes it"))
+    if obstacle := _why_no_kernel_generator(facts, outer_calls):
+        yield Finding(OK, f"the optional kernel generator is not available: {obstacle}")
+    else:
+        yield Finding(OK, "the kernel generator is available")
+
+
+def _why_no_kernel_generator(facts: HostFacts, outer_calls: frozenset[str] | None) -> str | None:
+    if facts.uid != 0:
+        return "it needs root"
+    if outer_calls is not None:
+        return "it needs a seccomp listener"
+    group = control_groups.own()
+    if group is None or not os.access(group.mount + group.path, os.W_OK):
+        return "it needs a writable cgroup2 file system"
+    try:
+        for fd in hooks.load():
+            os.close(fd)
+    except OSError as error:
+        return str(error.strerror)
+    return None
+
+
+def policy(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the access policy is synced with the cluster, saved and free of conflicts."""
+    summary = facts.status.get("policy")
+    if summary is None:  # no switch is up, or its version does not report this
+        return
+    messages = health.problems(summary, is_gateway=bool(facts.status.get("gateway")))
+    problems = [from_message(PROBLEM, message) for message in messages]
+    yield from problems
+    if summary["id"] and not problems:
+        yield Finding(OK, f"policy {summary['id']} is in force and saved")
+
+
+def containers(facts: HostFacts) -> Iterator[Finding]:
+    """Check that the runtime's files exist, and that container names are scoped by project or namespace."""
+    for name, engine in ENGINES.items():
+        try:
+            runtime = installed(engine, Path(engine.file).read_bytes())
+        except (OSError, ValueError):  # the engine is not installed, or only root may read its settings
+            continue
+        if runtime is None:
+            continue
+        folder = Path(runtime).parent
+        dir_option = "" if str(folder) == install.FOLDER else f" --dir {shlex.quote(str(folder))}"
+        command = f"sudo appswitch container install {name}{dir_option}"
+        if not install.is_installed(folder):
+            yield Finding(PROBLEM, f"{engine.file} names a runtime in {folder}, which is missing", f"`{command}`")
+        elif install.has_scoped_names(folder):
+            yield Finding(OK, f"{name} has the runtime, with scoped names")
+        else:
+            text = f"{name} has flat names: projects and namespaces share them, and networks keep no containers apart"
+            yield Finding(NOTE, text, f"`{command} --names scoped` with your other options; restart the containers")

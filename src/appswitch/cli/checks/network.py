@@ -13,7 +13,8 @@ from contextlib import suppress
 from ipaddress import IPv4Network
 from pathlib import Path
 
-from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, Row, of_sentence
+from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
+from appswitch.cli.output import Row
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
 from appswitch.model.tunnel import DEVICES
@@ -33,16 +34,14 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
     with suppress(FileNotFoundError):
         sources = re.search(r"^\s*hosts:([^#\n]*)", _NSSWITCH.read_text(errors="replace"), re.MULTILINE)
         if sources and "dns" not in sources[1].split():
-            yield Finding(
-                PROBLEM, "programs do not use DNS, so names do not resolve", f"add dns to hosts in {_NSSWITCH}"
-            )
+            fix = f"add dns to hosts in {_NSSWITCH}"
+            yield Finding(PROBLEM, "programs do not use DNS, so names do not resolve", fix)
     text = ""
     try:
         text = Path(resolv_conf.HOST_PATH).read_text(errors="replace")
     except OSError as error:
-        yield Finding(
-            NOTE, f"{resolv_conf.HOST_PATH} cannot be read ({error.strerror})", "add a DNS server to that file"
-        )
+        fix = "add a DNS server to that file"
+        yield Finding(NOTE, f"{resolv_conf.HOST_PATH} cannot be read ({error.strerror})", fix)
     configured = facts.settings.upstreams if facts.settings else ()
     for family, address in [*map(resolv_conf.parse_server, configured)] or resolv_conf.parse(text).servers:
         try:
@@ -53,11 +52,8 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
                 sock.recv(1)
             yield Finding(OK, f"the DNS server {address[0]} answers")
         except OSError as error:
-            yield Finding(
-                NOTE,
-                f"the DNS server {address[0]}, for outside names, does not answer ({error.strerror or error})",
-                f"correct {'the setting resolver' if configured else resolv_conf.HOST_PATH}",
-            )
+            problem = f"the DNS server {address[0]}, for outside names, does not answer ({error.strerror or error})"
+            yield Finding(NOTE, problem, f"correct {'the setting resolver' if configured else resolv_conf.HOST_PATH}")
 
 
 def addresses(facts: HostFacts) -> Iterator[Finding]:
@@ -71,11 +67,9 @@ def addresses(facts: HostFacts) -> Iterator[Finding]:
     elif saved := _saved_membership(facts):
         network = address_range.of_cluster(saved.label)
     if overlap := address_range.overlap(network, taken):
-        yield Finding(
-            PROBLEM,
-            f"names get addresses in {network}, where {overlap.interface} has {overlap.network}",
-            f"start the switch, on all hosts of a cluster, with --range {unused if unused != network else 'CIDR'}",
-        )
+        fix = f"start the switch, on all hosts of a cluster, with --range {unused if unused != network else 'CIDR'}"
+        problem = f"names get addresses in {network}, where {overlap.interface} has {overlap.network}"
+        yield Finding(PROBLEM, problem, fix)
     else:
         yield Finding(OK, f"names get addresses in {network}, which no network of this host uses")
 
@@ -100,11 +94,9 @@ def ports(facts: HostFacts) -> Iterator[Finding]:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, kind == socket.SOCK_STREAM)
                 sock.bind(("", port))
         except OSError as error:
-            yield Finding(
-                PROBLEM if saved or cluster.wants_cluster else NOTE,
-                f"a cluster needs {name} port {port} ({error.strerror})",
-                f"stop what `ss -tulp sport = :{port}` shows, or choose another with --gossip-port",
-            )
+            state = PROBLEM if saved or cluster.wants_cluster else NOTE
+            fix = f"stop what `ss -tulp sport = :{port}` shows, or choose another with --gossip-port"
+            yield Finding(state, f"a cluster needs {name} port {port} ({error.strerror})", fix)
             return
     yield Finding(OK, f"port {port} is free for a cluster")
 
@@ -113,7 +105,7 @@ def tunnel(facts: HostFacts) -> Iterator[Finding]:
     """Check this host's certificate and its tunnels to the other members of a secure cluster."""
     rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left"]
     problems = facts.status.get("trust_problems", ()) if facts.status else _stored_problems(facts)
-    yield from (of_sentence(PROBLEM, problem) for problem in problems)
+    yield from (from_message(PROBLEM, problem) for problem in problems)
     for row in (row for row in rows if row["tunnel"]["state"] == "down" and not row["own"]):
         yield Finding(
             PROBLEM,
@@ -146,13 +138,9 @@ def firewall(facts: HostFacts) -> Iterator[Finding]:
     if any((row.get("tunnel") or {}).get("state") == "down" for row in others):
         return  # the other ports are reachable only through the tunnel
     tried = sorted(others, key=lambda row: (row["state"] == "alive", random.random()))[:MAX_PROBED_MEMBERS]
-    service_addresses = {
-        row["host"]: row["address"] for row in facts.services if row["address"] and row["protocol"] == "tcp"
-    }
+    addresses = {row["host"]: row["address"] for row in facts.services if row["address"] and row["protocol"] == "tcp"}
     with ThreadPoolExecutor(MAX_PROBED_MEMBERS) as pool:
-        problems = sorted(
-            filter(None, pool.map(lambda row: _probe_member(row, service_addresses.get(row["name"])), tried))
-        )
+        problems = sorted(filter(None, pool.map(lambda row: _probe_member(row, addresses.get(row["name"])), tried)))
     text = f"other members answer ({len(tried)} of {len(others)} tried)" if others else "there is no other member"
     yield from problems or [Finding(OK, text)]
 

@@ -1,39 +1,32 @@
 """The subcommands of `appswitch policy`, which suggest, check, apply, show, test and roll back the access policy.
 
-Without a policy the "group rule" decides, which is based on the programs' group tags. It counts as version 0.
+Without a policy the "group rule" decides, which is based on the programs' group tags. It counts as version 0. The
+option --cut also closes the open connections that a new policy denies; "unjudged" are those that it could not decide.
 """
 
 from __future__ import annotations
 
 import os
 import pwd
+import time
 from base64 import b64encode
 
 from appswitch.cli.ask import ask, connect_switch
 from appswitch.cli.main import print_result, print_status, print_stderr, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
-from appswitch.cli.output import local_time, report
-from appswitch.cli.policy.report import MAX_PAIRS, Inventory, Row, format_pair
-from appswitch.cli.policy.rollout import wait_for_members, why_missing
+from appswitch.cli.output import Row, local_time, report
+from appswitch.cli.policy.report import MAX_PAIRS, Inventory, format_pair
 from appswitch.cli.settings.file import decode
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import GetStatus, ManagePolicy
+from appswitch.control.requests import GetStatus, ListMembers, ManagePolicy
 from appswitch.model import capabilities
-from appswitch.model.policy.document import owner_review, review
-from appswitch.model.policy.document.reader import (
-    MAX_POLICY_SIZE,
-    MAX_RULES,
-    Invalid,
-    Problem,
-    UnknownKeys,
-    read,
-    read_stored,
-)
+from appswitch.model.policy.document import owner_review, reader, review
+from appswitch.model.policy.document.reader import MAX_POLICY_SIZE, MAX_RULES, Invalid, Problem, UnknownKeys
 from appswitch.model.policy.document.suggest import suggest
 from appswitch.model.policy.rules import DENY
 from appswitch.model.policy.verdict import Policy
-from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress
+from appswitch.model.policy.versions import MAX_PACKED_SIZE, compress, is_behind
 from appswitch.text.diagnostics import one_line
 from appswitch.text.documents import indented
 
@@ -43,10 +36,11 @@ _NO_POLICY = "There is no policy: the group rule decides."
 _MAX_LINES, _FEW_CHANGES = 50, 10
 _ALLOW_UNKNOWN = "--allow-unknown-keys"
 _DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
+_ROLLOUT_TIMEOUT, _POLL_INTERVAL = 20.0, 0.1
 
 
 def main(values: Values) -> int:
-    actions = {
+    actions = {  # the handler, and its minimum and maximum number of arguments
         "suggest": (_suggest, 0, 0),
         "check": (_check, 1, 1),
         "apply": (_apply, 1, 1),
@@ -93,7 +87,7 @@ def _check(values: Values, args: list[str]) -> int:
     if connection is not None:
         connection.close()
     result = _review(values, args[0], text, live=connection is not None)
-    return (_is_json(values) and print_result(indented(result))) or int(bool(result["errors"]))
+    return _finish(values, result, 1 if result["errors"] else 0)
 
 
 def _apply(values: Values, args: list[str]) -> int:
@@ -108,9 +102,9 @@ def _rollback(values: Values, args: list[str]) -> int:
     if not versions:
         raise SwitchError("no policy was applied yet, so there is nothing to roll back to")
     version = args[0] if args else str(versions[-1]["version"] - 1)
-    text = (
-        'default = "group"\n' if version == "0" else ask(values, ManagePolicy(action="show", version=version))["text"]
-    )
+    text = 'default = "group"\n'
+    if version != "0":
+        text = ask(values, ManagePolicy(action="show", version=version))["text"]
     return _review_and_apply(values, f"policy {version}", text, f"rollback to {version}", stored=True)
 
 
@@ -119,9 +113,8 @@ def _show(values: Values, args: list[str]) -> int:
     if _is_json(values):
         return print_result(indented(result))
     text = result["text"].removesuffix("\n") if result else f"# {_NO_POLICY}"
-    return print_result(
-        "".join(char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text)
-    )
+    escaped = (char if char.isprintable() or char in "\n\t" else f"\\U{ord(char):08X}" for char in text)
+    return print_result("".join(escaped))
 
 
 def _history(values: Values, _: list[str]) -> int:
@@ -145,7 +138,8 @@ def _history(values: Values, _: list[str]) -> int:
 def _test(values: Values, args: list[str]) -> int:
     """Print the current policy's decision for a client and a service. Return 1 if it denies all such connections."""
     inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
-    results = inventory.test(_current_policy(values, inventory)[1], *args)
+    _, policy = _current_policy(values, inventory)
+    results = inventory.test(policy, *args)
     rows = [
         (format_pair(row), " → ".join(host or "-" for host in row["hosts"]), row["decision"], row["rule"])
         for row in results
@@ -185,14 +179,15 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
     """
     result: Row = {"rules": 0, "tests": 0, "errors": [], "warnings": [], "changes": None, "replaces": None}
     result |= {"owners": 0, "losses": None}
+    allow_unknown = values.flag(_ALLOW_UNKNOWN)
     try:
-        document = read_stored(text) if stored else read(text, allow_unknown_keys=values.flag(_ALLOW_UNKNOWN))
+        document = reader.read_stored(text) if stored else reader.read(text, allow_unknown_keys=allow_unknown)
     except UnknownKeys as unknown:
-        result["errors"] = _report_problems(source, unknown.problems, "")
-        print_stderr(f"correct the keys, or pass {_ALLOW_UNKNOWN} if they are meant for a newer version", 0)
+        result["errors"] = _report_problems(source, unknown.problems)
+        print_stderr(f"correct the keys, or pass {_ALLOW_UNKNOWN} if they are meant for a newer version")
         return result
     except Invalid as invalid:
-        return result | {"errors": _report_problems(source, [invalid.problem], "")}
+        return result | {"errors": _report_problems(source, [invalid.problem])}
     errors = list(review.failed_tests(document))
     warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
     if live and document.owners and capabilities.OWNERS not in ask(values, GetStatus()).get("capabilities", ()):
@@ -213,33 +208,32 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         if inventory.unanswered:
             warn(f"of these hosts, only programs that listen were compared: {', '.join(inventory.unanswered)}")
     result |= {"rules": len(document.rules), "tests": len(document.tests), "owners": len(document.owners)}
-    result |= {
-        "warnings": _report_problems(source, warnings, "warning: "),
-        "errors": _report_problems(source, errors, ""),
-    }
+    result["warnings"] = _report_problems(source, warnings, prefix="warning: ")
+    result["errors"] = _report_problems(source, errors)
     if not errors:
-        owners = f"{_plural(result['owners'], 'owner')}, " if result["owners"] else ""
-        _print_text(
-            values, f"{source}: {_plural(result['rules'], 'rule')}, {owners}{_plural(result['tests'], 'test')} passed."
-        )
-        losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in result["losses"] or ()]
-        lines = [f"{format_pair(row)}: {row['before']} → {row['after']}" for row in result["changes"] or ()]
-        no_changes = (
-            "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
-        )
-        for line in [*_truncate(losses), *_truncate(lines)] or [no_changes]:
-            _print_text(values, line)
-        if len(lines) > _FEW_CHANGES:
-            _print_text(
-                values, "These are possible connections of running programs; `appswitch flows` shows which were made."
-            )
+        _print_review(values, source, result, live=live)
     return result
 
 
-def _report_problems(source: str, problems: list[Problem], prefix: str) -> list[Row]:
+def _print_review(values: Values, source: str, result: Row, *, live: bool) -> None:
+    """Print the size of a valid policy, and what it would change."""
+    owners = f"{_plural(result['owners'], 'owner')}, " if result["owners"] else ""
+    rules, tests = _plural(result["rules"], "rule"), _plural(result["tests"], "test")
+    _print_text(values, f"{source}: {rules}, {owners}{tests} passed.")
+    losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in result["losses"] or ()]
+    changes = [f"{format_pair(row)}: {row['before']} → {row['after']}" for row in result["changes"] or ()]
+    no_changes = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
+    lines = [*_truncate(losses), *_truncate(changes)] or [no_changes]
+    if len(changes) > _FEW_CHANGES:
+        lines.append("These are possible connections of running programs; `appswitch flows` shows which were made.")
+    for line in lines:
+        _print_text(values, line)
+
+
+def _report_problems(source: str, problems: list[Problem], prefix: str = "") -> list[Row]:
     """Print problems to standard error with their positions, and return them as JSON rows."""
     for line in _truncate([f"{source}:{line}:{column}: {text}" for line, column, text in sorted(problems)]):
-        print_stderr(prefix + line, 0)
+        print_stderr(prefix + line)
     return [problem._asdict() for problem in sorted(problems)]
 
 
@@ -259,21 +253,19 @@ def _review_and_apply(values: Values, source: str, text: str, note: str, *, stor
     _print_text(values, f"Policy {outcome['version']} is in force on this host{cut}.")
     outcome |= _roll_out(values, outcome["id"], outcome["unjudged"])
     is_complete = outcome["synced"] and not outcome["missing"] and not outcome["unjudged"]
-    return (_is_json(values) and print_result(indented(outcome))) or (0 if is_complete else 3)
+    return _finish(values, outcome, 0 if is_complete else 3)
 
 
 def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
-    """Wait for the other hosts, and report what each has done.
-
-    `unjudged` lists the connections on this host for which --cut could not decide whether the policy denies them.
-    """
+    """Wait for the other hosts, and report what each has done. `unjudged` are this host's undecided connections."""
     status = ask(values, GetStatus())
     synced, is_secure = status.get("policy", {}).get("synced", True), (status.get("cluster") or {}).get("secure")
-    # A removed host has no tunnel, and does not return.
-    members = [row for row in wait_for_members(values, id_) if row["state"] != "left" or not is_secure or row["tunnel"]]
+    members = _wait_for_members(values, id_)
+    if is_secure:  # a removed host has no tunnel, and does not return
+        members = [row for row in members if row["state"] != "left" or row["tunnel"]]
     others, missing = [row for row in members if row["state"] != "left"], []
     for row in others:
-        if reason := why_missing(row, id_):
+        if reason := _why_missing(row, id_):
             missing.append(row["name"])
             warn(f"host {row['name']} {reason}")
         if (cut := row.get("policy_cut")) and cut["id"] == id_:
@@ -296,12 +288,50 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
     return {"missing": missing, "unjudged": unjudged, "synced": synced}
 
 
+def _wait_for_members(values: Values, id_: str) -> list[Row]:
+    """Return the other hosts when each reachable one has acknowledged version `id_` or failed, or on a timeout."""
+    deadline = time.monotonic() + _ROLLOUT_TIMEOUT
+    while True:
+        others = [row for row in ask(values, ListMembers()) if row["kind"] == "switch" and not row["own"]]
+        if not any(_is_pending(row, id_) for row in others) or time.monotonic() > deadline:
+            return others
+        time.sleep(_POLL_INTERVAL)
+
+
+def _is_pending(member: Row, id_: str) -> bool:
+    can_answer = member["state"] == "alive" and not member["groups_only"]
+    return can_answer and is_behind(member["policy"], id_) and not _policy_error(member, id_)
+
+
+def _policy_error(member: Row, id_: str) -> str | None:
+    error = member.get("policy_error")
+    return error["text"] if error and error["id"] == id_ else None
+
+
+def _why_missing(member: Row, id_: str) -> str | None:
+    """Return why a host lacks the version, as text to follow "host NAME", or None if it enforces and has saved it."""
+    if member["groups_only"]:
+        return "runs a version that supports only groups: upgrade it"
+    if error := _policy_error(member, id_):
+        return error
+    if is_behind(member["policy"], id_):
+        return f"({member['state']}) does not have it yet: it catches up when it is reachable"
+    if member["policy"] != id_:
+        return f"has the newer policy {member['policy']}, which wins: see `appswitch policy history`"
+    return None
+
+
 def _current_policy(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
     """Return the ID and the compiled form of the policy in force, or two Nones if there is none."""
     current = ask(values, ManagePolicy(action="show", version=None))
     if not current:
         return None, None
-    return current["id"], inventory.policy(read_stored(current["text"]), f"policy {current['version']}")
+    return current["id"], inventory.policy(reader.read_stored(current["text"]), f"policy {current['version']}")
+
+
+def _finish(values: Values, document: Row, exit_code: int) -> int:
+    """Print `document` if the output is JSON. Return `exit_code`, or 1 if printing fails."""
+    return (_is_json(values) and print_result(indented(document))) or exit_code
 
 
 def _is_json(values: Values) -> bool:
@@ -315,11 +345,9 @@ def _print_text(values: Values, line: str) -> None:
 
 
 def _truncate(lines: list[str]) -> list[str]:
-    return (
-        lines
-        if len(lines) <= _MAX_LINES
-        else [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more: -o json lists all"]
-    )
+    if len(lines) <= _MAX_LINES:
+        return lines
+    return [*lines[:_MAX_LINES], f"and {len(lines) - _MAX_LINES} more: -o json lists all"]
 
 
 def _plural(number: int, noun: str) -> str:
@@ -373,5 +401,4 @@ unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, c
 show: one of these with text, or null; suggest: {text, warnings: [text]};
 test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
     takes_args=True,
-    mixed=True,
 )

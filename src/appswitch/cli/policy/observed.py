@@ -9,17 +9,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Iterator, Sequence
 from datetime import datetime
-from typing import Any
+from typing import Any, NamedTuple
 
-from appswitch.control.requests import (
-    AskHosts,
-    ControlRequest,
-    GetStatus,
-    ListFlows,
-    ListMembers,
-    ListPrograms,
-    ManagePolicy,
-)
+from appswitch.cli.output import Row
+from appswitch.control import requests
+from appswitch.control.requests import AskHosts, ListFlows, ListPrograms
 from appswitch.model import app_tags
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
 from appswitch.model.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
@@ -31,37 +25,36 @@ from appswitch.model.service import program_of
 from appswitch.switch import member_list
 from appswitch.switch.policy.inventory import parties
 
-Row = dict[str, Any]
-Ask = Callable[[ControlRequest], Any]
+Ask = Callable[[requests.ControlRequest], Any]
 _MAX_QUERIES = 200
+
+
+class _Endpoint(NamedTuple):
+    address: bytes
+    port: int
 
 
 def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], list[str]]:
     """Return the traffic of the last `seconds` on all hosts, the running programs, and a warning for each gap."""
-    uptime, now = ask(GetStatus())["uptime_s"], time.time()
-    inventory = ask(ManagePolicy(action="inventory"))
+    uptime, now = ask(requests.GetStatus())["uptime_s"], time.time()
+    inventory = ask(requests.ManagePolicy(action="inventory"))
     programs = [Party.from_document(each) for each in (*inventory["programs"], *inventory["numbers"].values())]
     targets = sorted({f"{Party.from_document(party).label}:{port}" for party, port, *_ in inventory["services"]})
     request = ListFlows(all_hosts=True, seconds=seconds, limit=MAX_LIMIT)
     rows, gaps = passed_flows(ask, request, sorted({party.label for party in programs}), targets)
     failed = ask(request | ListFlows(verdicts=[DENIED, REFUSED, FAILED]))["flows"]
-    gaps += coverage_gaps(uptime, ask(ListMembers()), rows + failed, now - seconds, now)
+    gaps += coverage_gaps(uptime, ask(requests.ListMembers()), rows + failed, now - seconds, now)
 
     connections = ListPrograms(connections=True)
     remote = ask(AskHosts(request=connections.message()))
     gaps += [f"the open connections of host {host} are omitted: {why}" for host, why in remote["problems"].items()]
-    ends = [
-        end for answer in (ask(connections), *remote["answers"].values()) if isinstance(answer, list) for end in answer
-    ]
-    # The inventory merges programs that differ only in their link-local addresses.
-    programs += _unnamed_programs(ask(AskHosts(request=ListPrograms().message()))["answers"])
+    answers = [ask(connections), *remote["answers"].values()]
+    ends = [end for answer in answers if isinstance(answer, list) for end in answer]
+    # The inventory merges unnamed programs that differ only in their link-local addresses, so add each of them.
+    for host, host_programs in ask(AskHosts(request=ListPrograms().message()))["answers"].items():
+        programs += [party for party in parties(Access(), host, host_programs) if not party.name]
     seen = {flow for row in rows + failed if (flow := seen_in_flow(row))}
     return seen | set(seen_in_connections(ends, programs, rows)), programs, list(dict.fromkeys(gaps))
-
-
-def _unnamed_programs(answers: Row) -> list[Party]:
-    """Return the programs without a name in the hosts' answers to `ps`."""
-    return [party for host, rows in answers.items() for party in parties(Access(), host, rows) if not party.name]
 
 
 def passed_flows(
@@ -141,7 +134,7 @@ def seen_in_flow(row: Row) -> ObservedFlow | None:
     elif row["service"]:
         server = FlowEnd(row["service"])
     else:
-        server = FlowEnd(unpack(destination), True) if is_outbound else FlowEnd(unpack(vip_behind(destination)))
+        server = _outsider(destination) if is_outbound else FlowEnd(unpack(vip_behind(destination)))
     client = FlowEnd(row["client"], row["transport"] == "ingress")
     return ObservedFlow(client, server, row["port"], row["protocol"], row["verdict"])
 
@@ -152,40 +145,39 @@ def seen_in_connections(ends: list[Any], programs: list[Party], flows: list[Row]
     Each of `ends` is one side of a connection, as `ps --connections` lists it. The two sides are matched by address.
     """
     valid = list(_valid_ends(ends))
-    names_by_end: dict[tuple[bytes, int, bytes, int, bool], set[str]] = {}
+    names_by_end: dict[tuple[_Endpoint, _Endpoint, bool], set[str]] = {}
     for name, local, peer, is_server, _ in valid:
-        names_by_end.setdefault((*local, *peer, is_server), set()).add(name)
+        names_by_end.setdefault((local, peer, is_server), set()).add(name)
     by_address: dict[bytes | None, set[str]] = {}
     for party in programs:
         by_address.setdefault(party.address, set()).add(party.label)
     addresses = {party.label: party.address for party in programs}
-    egress_services = {
-        _parse_address(row["destination"]): row["service"] for row in flows if row["transport"] == "egress"
-    }
+    egress_names = {_parse_address(row["destination"]): row["service"] for row in flows if row["transport"] == "egress"}
     for name, local, peer, is_server, transport in valid:
-        peer_names = names_by_end.get((*peer, *local, not is_server), set())
-        if is_server:
-            unknown = not (
-                peer_names or vip_behind(peer[0]) in by_address or is_link_local(peer[0]) or is_loopback(peer[0])
-            )
-            if (transport == "ingress" and not peer_names) or (transport == "remote" and unknown):
-                yield ObservedFlow(FlowEnd(unpack(peer[0]), True), FlowEnd(name), local[1], "tcp", ALLOWED)
+        peer_names = names_by_end.get((peer, local, not is_server), set())
+        holders = by_address.get(vip_behind(peer.address), set())  # the programs that have the peer's virtual IP
+        if is_server:  # only an outside client is added here: any other has its own end in the list
+            is_inside = holders or is_link_local(peer.address) or is_loopback(peer.address)
+            if not peer_names and (transport == "ingress" or (transport == "remote" and not is_inside)):
+                yield ObservedFlow(_outsider(peer.address), FlowEnd(name), local.port, "tcp", ALLOWED)
             continue
-        holders = by_address.get(vip_behind(peer[0]), set())
-        if is_loopback(peer[0]):  # every virtual IP has its own loopback
+        if is_loopback(peer.address):  # every virtual IP has its own loopback
             peer_names = peer_names & by_address.get(addresses.get(name), set()) - {name}
         elif not peer_names and len(holders) == 1:
             peer_names = holders
         elif not (peer_names or holders) and transport in ("egress", "remote"):  # "remote" here means through a gateway
-            server = (
-                FlowEnd(egress_services[peer[0]]) if egress_services.get(peer[0]) else FlowEnd(unpack(peer[0]), True)
-            )
-            yield ObservedFlow(FlowEnd(name), server, peer[1], "tcp", ALLOWED)
+            server = FlowEnd(service) if (service := egress_names.get(peer.address)) else _outsider(peer.address)
+            yield ObservedFlow(FlowEnd(name), server, peer.port, "tcp", ALLOWED)
         for other in peer_names:
-            yield ObservedFlow(FlowEnd(name), FlowEnd(other), peer[1], "tcp", ALLOWED)
+            yield ObservedFlow(FlowEnd(name), FlowEnd(other), peer.port, "tcp", ALLOWED)
 
 
-def _valid_ends(ends: list[Any]) -> Iterator[tuple[str, tuple[bytes, int], tuple[bytes, int], bool, str]]:
+def _outsider(address: bytes) -> FlowEnd:
+    """Return the client or server at an address outside of AppSwitch."""
+    return FlowEnd(unpack(address), True)
+
+
+def _valid_ends(ends: list[Any]) -> Iterator[tuple[str, _Endpoint, _Endpoint, bool, str]]:
     """Yield (program, local, peer, is_server, transport) for each well-formed end. Other hosts may send anything."""
     for end in ends:
         match end:
@@ -194,10 +186,10 @@ def _valid_ends(ends: list[Any]) -> Iterator[tuple[str, tuple[bytes, int], tuple
                     yield app_tags.row_label(end), local_endpoint, peer_endpoint, side == "server", transport
 
 
-def _parse_endpoint(text: str) -> tuple[bytes, int] | None:
+def _parse_endpoint(text: str) -> _Endpoint | None:
     host, _, port = text.rpartition(":")
     address = _parse_address(host.strip("[]"))
-    return (address, int(port)) if address and port.isdecimal() and len(port) <= 5 else None
+    return _Endpoint(address, int(port)) if address and port.isdecimal() and len(port) <= 5 else None
 
 
 def _parse_address(text: str) -> bytes | None:

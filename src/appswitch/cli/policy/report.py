@@ -9,9 +9,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from ipaddress import IPv4Network
 from itertools import islice
-from typing import Any
 
 from appswitch.cli.options import UsageError, suggestion
+from appswitch.cli.output import Row
 from appswitch.control.errors import SwitchError
 from appswitch.model.address import is_link_local, pack, unpack
 from appswitch.model.policy.document import owner_review, review, values
@@ -22,7 +22,6 @@ from appswitch.model.policy.verdict import Policy, decide, remote_client
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
-Row = dict[str, Any]
 #: The limit on the program and service pairs that are compared. This many take a few seconds.
 MAX_PAIRS = 200_000
 #: An outside peer whose address is in none of the networks that rules name.
@@ -40,9 +39,9 @@ class Inventory:
         self._services = [(Party.from_document(party), *rest) for party, *rest in reply["services"]]
         # Switches that do not support owners send none of the following keys.
         self._network = IPv4Network(reply.get("range", DEFAULT_RANGE))
-        self._claims, self._aliases = (
-            list(map(Party.from_document, reply.get(key, ()))) for key in ("claims", "aliases")
-        )
+        # `_claims` has a party for each name that a program holds, and `_aliases` for each other name of a container.
+        self._claims = list(map(Party.from_document, reply.get("claims", ())))
+        self._aliases = list(map(Party.from_document, reply.get("aliases", ())))
         self._gateways: list[str] = reply.get("gateways", [])
         #: This host, followed by the other members.
         self.hosts: list[str] = reply.get("hosts", [])
@@ -64,21 +63,21 @@ class Inventory:
 
     def changes(self, old: Policy | None, new: Policy) -> tuple[list[Row], bool]:
         """Return the connections whose verdict differs between two policies, and whether all pairs were compared."""
-        questions = self._questions()
+        queries = self._possible_connections()
         rows = [
-            _row(question)
+            _row(query)
             | {"before": before.outcome, "after": after.outcome, "rule": after.rule, "line": after.line or None}
-            for question, before, after in review.changes(old, new, islice(questions, MAX_PAIRS))
+            for query, before, after in review.changes(old, new, islice(queries, MAX_PAIRS))
         ]
-        return list({tuple(row.values()): row for row in rows}.values()), next(questions, None) is None
+        distinct = {tuple(row.values()): row for row in rows}
+        return list(distinct.values()), next(queries, None) is None
 
-    def _questions(self) -> Iterator[PolicyQuery]:
+    def _possible_connections(self) -> Iterator[PolicyQuery]:
         """Yield every possible connection: from each client to each service, and to the outside."""
         for client in (*self.programs, _ANY_OUTSIDER):
-            for server, port, protocol, own_only in self._services:
-                if not (client.groups_only and server.groups_only) and (
-                    not own_only or client.address == server.address
-                ):
+            for server, port, protocol, own_address_only in self._services:
+                is_reachable = not own_address_only or client.address == server.address
+                if is_reachable and not (client.groups_only and server.groups_only):
                     yield PolicyQuery(_as_client(client), server, port, protocol)
             if not client.outside and not client.groups_only:
                 yield PolicyQuery(client, _ANY_OUTSIDER, 0, TCP)
@@ -94,16 +93,12 @@ class Inventory:
         listening = {party for party, *endpoint, _ in self._services if endpoint == [port, protocol]}
         for source in self._find(client):
             for destination in [each for each in servers if each in listening] or servers:
-                has_policy = (
-                    any(not each.groups_only and not each.outside for each in (source, destination)) or source.outside
-                )
-                verdict = decide(policy if has_policy else None, _as_client(source), destination, port, protocol)
-                decision = {"decision": verdict.outcome, "rule": verdict.rule, "line": verdict.line or None}
-                rows.append(
-                    _row(PolicyQuery(source, destination, port, protocol))
-                    | {"hosts": [source.host, destination.host]}
-                    | decision
-                )
+                # The policy applies if the host of either side enforces policies.
+                enforced = source.outside or any(not (end.groups_only or end.outside) for end in (source, destination))
+                verdict = decide(policy if enforced else None, _as_client(source), destination, port, protocol)
+                row = _row(PolicyQuery(source, destination, port, protocol))
+                row["hosts"] = [source.host, destination.host]
+                rows.append(row | {"decision": verdict.outcome, "rule": verdict.rule, "line": verdict.line or None})
         return rows
 
     def _find(self, reference: str) -> list[Party]:
@@ -117,14 +112,13 @@ class Inventory:
             exact = [party for party in self.programs if name and name in (party.name, party.label)]
             if matches := exact or [party for party in self.programs if name and name in party.names]:
                 return matches
-            hint = suggestion(
-                reference, [text for party in self.programs if party.name for text in (party.name, party.label)]
-            )
+            known = [text for party in self.programs if party.name for text in (party.name, party.label)]
+            hint = suggestion(reference, known)
             raise SwitchError(f"no program {reference!r} runs now{hint}: use a [[test]] to ask about others") from None
-        has_policy = (
-            () if reference.startswith(_OUTSIDE_PREFIX) else dict.fromkeys([*self.programs, *self._by_id.values()])
-        )
-        return [party for party in has_policy if party.address == address] or [outsider(address)]
+        if reference.startswith(_OUTSIDE_PREFIX):
+            return [outsider(address)]
+        programs = dict.fromkeys([*self.programs, *self._by_id.values()])
+        return [party for party in programs if party.address == address] or [outsider(address)]
 
 
 def format_pair(row: Row) -> str:
@@ -149,18 +143,19 @@ def _parse_target(text: str) -> tuple[str, int, int]:
 
 def _as_client(party: Party) -> Party:
     """Return a party as it appears when it connects. A `groups_only` host sends only a client's address and tags."""
-    return (
-        remote_client(None, party.address, party.tags, party.address) if party.groups_only and party.address else party
-    )
+    if party.groups_only and party.address:
+        return remote_client(None, party.address, party.tags, party.address)
+    return party
 
 
-def _row(question: PolicyQuery) -> Row:
-    client, server, port, protocol = question
-    names = {
+def _row(query: PolicyQuery) -> Row:
+    client, server, port, protocol = query
+    return {
         "client": "(outside, if published)" if client == _ANY_OUTSIDER else _label(client),
         "server": _label(server),
+        "port": port or None,
+        "protocol": "tcp" if protocol == TCP else "udp",
     }
-    return names | {"port": port or None, "protocol": "tcp" if protocol == TCP else "udp"}
 
 
 def _label(party: Party) -> str:

@@ -4,30 +4,55 @@ from __future__ import annotations
 
 import os
 import sys
-from collections.abc import Iterator
+import time
+from collections.abc import Collection, Iterator
 from importlib import import_module
+from typing import Any, NamedTuple
 
 import appswitch
 from appswitch import __version__
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.options import Values
-from appswitch.cli.settings import running
-from appswitch.cli.settings.running import RunningSwitch, SettingsDiff
-from appswitch.cli.settings.saved import as_flag
+from appswitch.cli.settings import saved, startup
 from appswitch.cli.settings.sources import Config
-from appswitch.control import client
+from appswitch.control import capabilities, client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetStatus, JoinCluster, ServeMetrics, SyncSettings, UpgradeSwitch
+from appswitch.switch import address_range
 from appswitch.switch.fd_store import EARLIER_FORMATS, FORMAT
-from appswitch.switch.membership import SavedOption
-from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec
+from appswitch.switch.membership import SavedOption, saved_options
+from appswitch.switch.settings.effective import actual_socket
+from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, ClusterSpec, SwitchSpec
 
 #: The switch's main modules. They are imported before an upgrade, so that a broken installation fails early.
 _MAIN_MODULES = ("switch.daemon", "switch.router.router", "relay.relay", "trap.loop")
 
 
-def main(values: Values, run_dir: RunDir, config: Config) -> int:
+class RunningSwitch(NamedTuple):
+    """The settings of a running switch: its effective `values` by key, and the `options` that it has saved.
+
+    `old_release` and `started` (Unix time) are set only for an old switch, which reveals just some of its settings.
+    """
+
+    run_dir: RunDir
+    values: dict[str, list[str]]
+    options: dict[str, SavedOption]
+    cluster: dict[str, Any] | None
+    old_release: str = ""
+    started: float = 0.0
+
+
+class SettingsDiff(NamedTuple):
+    """The result of `compare`."""
+
+    different: dict[str, list[str]]  # the requested values that differ from the switch's
+    unknown: list[str]  # the keys whose values an old switch does not reveal
+    options: dict[str, SavedOption]  # what the switch should save for its next start
+
+
+def apply(values: Values, run_dir: RunDir, config: Config) -> int:
+    """Make the changes, and print those that were made even if a later one fails. Return the exit code."""
     messages: list[str] = []
     try:
         messages.extend(_apply_changes(values, run_dir, config))
@@ -35,15 +60,15 @@ def main(values: Values, run_dir: RunDir, config: Config) -> int:
         if messages:
             print_status(" ".join(messages))
         raise
-    return print_status(
-        " ".join(messages if values.flag("--upgrade") else [f"The switch in {run_dir} is already up.", *messages])
-    )
+    if not values.flag("--upgrade"):
+        messages.insert(0, f"The switch in {run_dir} is already up.")
+    return print_status(" ".join(messages))
 
 
 def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
     """Make each change and yield its description. Whatever can be checked is checked before the first change."""
-    switch, keep = running.read(run_dir, config), values.flag("--keep-settings")
-    if not keep:
+    switch, keep_settings = _read_settings(run_dir, config), values.flag("--keep-settings")
+    if not keep_settings:
         diff = _check(values, switch, config)
         node = {key: text for key, text in config.cluster.request().items() if key != "token"}
         if switch.cluster and node:
@@ -51,11 +76,11 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
             client.request(run_dir, JoinCluster(cluster=node))
     if values.flag("--upgrade"):
         yield _upgrade(run_dir)
-        switch = running.read(run_dir, config)
-        _save(run_dir, switch.options)
-        if not keep:
+        switch = _read_settings(run_dir, config)
+        client.request(run_dir, SyncSettings(options=switch.options))
+        if not keep_settings:
             diff = _check(values, switch, config)
-    if keep:
+    if keep_settings:
         return
     if "metrics" in (*diff.different, *diff.unknown) and config.metrics:
         client.request(run_dir, ServeMetrics(address=config.metrics))
@@ -63,7 +88,7 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
         yield f"Its metrics are at http://{diff.options['metrics'].values[0]}/metrics."
     is_owner = os.geteuid() in (0, os.stat(run_dir.path).st_uid)
     if is_owner and not switch.old_release and diff.options != switch.options:
-        _save(run_dir, diff.options)
+        client.request(run_dir, SyncSettings(options=diff.options))
     if config.cluster.wants_cluster:
         yield _join(switch, config)
     elif switch.cluster is None:
@@ -72,12 +97,73 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
         warn_if_no_gateway(run_dir)
 
 
+def _read_settings(run_dir: RunDir, config: Config) -> RunningSwitch:
+    """Ask the switch for its settings. Raises SwitchError if it does not answer."""
+    try:
+        reply = client.request(run_dir, SyncSettings())["result"]
+    except client.Unsupported:
+        return _from_status(run_dir, client.request(run_dir, GetStatus())["result"])
+    switch = RunningSwitch(run_dir, reply["values"], saved_options(reply["options"] or {}), reply["cluster"])
+    return switch if reply["options"] is not None else switch._replace(options=_infer_options(switch, config))
+
+
+def compare(switch: RunningSwitch, config: Config, reset: Collection[str]) -> SettingsDiff:
+    """Compare the settings that were given, dropped or reset. The others never differ."""
+    merged = saved.merge(config, switch.options, reset)
+    keys = {*merged.options, *merged.dropped, *(SETTINGS if saved.ALL in reset else reset)}
+    if "socket-group" in keys:
+        keys.add("socket-mode")  # the group implies a mode
+    keys -= set(merged.restored)
+    wanted = {key: values for key, values in _after_restart(merged.config, switch).items() if key in keys}
+    different = {key: values for key, values in wanted.items() if switch.values.get(key, values) != values}
+    return SettingsDiff(different, [key for key in wanted if key not in switch.values], merged.options)
+
+
+def _after_restart(config: Config, switch: RunningSwitch) -> dict[str, list[str]]:
+    """Return the values that a new switch would have in place of this one."""
+    settings = startup.standalone(config, switch.run_dir, os.geteuid())
+    if SwitchSpec.network not in config.given:
+        if switch.cluster:
+            network = address_range.of_cluster(switch.cluster["label"])
+        else:
+            network = address_range.first_free(address_range.host_networks())
+        settings = settings.with_value(SwitchSpec.network, network)
+    return settings.comparable()
+
+
+def _infer_options(switch: RunningSwitch, config: Config) -> dict[str, SavedOption]:
+    """Treat every value that is not the default as given, because 0.1.0 and 0.2.0 did not record their options."""
+    defaults = _after_restart(Config({}, config.sources, config.file), switch)
+    keys = {key for key, default in defaults.items() if switch.values[key] != default}
+    cpus = len(os.sched_getaffinity(0))
+    if switch.values["workers"] == [str(1 if cpus <= 2 else min(4, cpus // 2))]:  # the default of those versions
+        keys.discard("workers")
+    if keys & {"socket-mode", "socket-group"}:
+        keys |= {"socket-mode", "socket-group"}  # each changes the other's default
+    return {key: SavedOption(tuple(switch.values[key]), config.sources[SETTINGS[key]].origin) for key in sorted(keys)}
+
+
+def _from_status(run_dir: RunDir, status: dict[str, Any]) -> RunningSwitch:
+    """Return what the status of 0.1.0 and 0.2.0 reveals. A feature that is absent has its default settings."""
+    values = actual_socket(run_dir)
+    if not status["fenced"]:  # a fenced program, one that has stalled a worker, gets an additional one
+        values["workers"] = [str(status["workers"])]
+    if "range" in status:
+        values["range"] = [status["range"]]
+    if all(process["role"] != "gateway" for process in status["processes"]):
+        values |= {"egress-gateway": ["false"], "gateway": [], "gateway-allow": [], "proxy-protocol": []}
+    if "gateways" not in capabilities.from_status(status):
+        values["egress"] = ["allow"]
+    started = time.time() - status["uptime_s"]
+    return RunningSwitch(run_dir, values, {}, status["cluster"], capabilities.release(status), started)
+
+
 def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDiff:
     """Compare the settings with the switch's. Raises SwitchError if one differs and needs a restart."""
-    diff = running.compare(switch, config, values.all("--reset"))
+    diff = compare(switch, config, values.all("--reset"))
     applicable = {"metrics"} if config.metrics and not switch.values.get("metrics") else set()
     differences = [
-        f"{as_flag(name, wanted)}{_origin(name, config)}, but it has {as_flag(name, switch.values[name])}"
+        f"{saved.as_flag(name, wanted)}{_origin(name, config)}, but it has {saved.as_flag(name, switch.values[name])}"
         for name, wanted in diff.different.items()
         if name not in applicable
     ]
@@ -108,10 +194,6 @@ def _origin(name: str, config: Config) -> str:
     """Return " by SOURCE" for an error message, or "" if the setting was given as a flag."""
     source = config.sources[SETTINGS[name]].description
     return "" if source.startswith("flag") else f" by {source}"
-
-
-def _save(run_dir: RunDir, options: dict[str, SavedOption]) -> None:
-    client.request(run_dir, SyncSettings(options=options))
 
 
 def _join(switch: RunningSwitch, config: Config) -> str:

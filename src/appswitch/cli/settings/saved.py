@@ -1,6 +1,8 @@
-"""Decides which settings of the last `up` are restored. No I/O.
+"""Decides which settings of a cluster member's last `appswitch up` the next one restores. This module does no I/O.
 
-A setting stays in effect until it is given another value, is reset, or is removed from the settings file that had it.
+A setting stays in effect until it is given another value, is reset (--reset), or is removed from the settings file that
+had it. For example, after `up --workers 4` with `workers = 2` in the file, a plain `up` restores 4. To recognize that
+the file's 2 is not a new value, each saved setting has the digests of the values that it overrode.
 """
 
 from __future__ import annotations
@@ -19,18 +21,18 @@ _KEYS = sorted(setting.key for setting in SWITCH_SETTINGS)
 
 
 class Merged(NamedTuple):
-    """The result of `merge`. `options` are to be saved. `restored` and `dropped` are keys of the old saved options."""
+    """The result of `merge`."""
 
-    config: Config
-    options: dict[str, SavedOption]
-    restored: list[str]
-    dropped: list[str]
+    config: Config  # the given settings, with the restored ones added
+    options: dict[str, SavedOption]  # what to save for the next start
+    restored: list[str]  # the keys of the saved settings that still apply
+    dropped: list[str]  # the keys of the saved settings that now have no value
 
 
 def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[str] = ()) -> Merged:
     """Add the saved settings that still apply. Raises SwitchError if one of them is no longer valid."""
     options = {
-        setting.key: SavedOption(config.given[setting], source.origin, source.layers[1:])
+        setting.key: SavedOption(config.given[setting], source.origin, overrides=source.digests[1:])
         for setting, source in config.sources.items()
         if setting in SWITCH_SETTINGS and setting in config.given
     }
@@ -39,9 +41,10 @@ def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[st
         for key, option in saved.items()
         if key in _KEYS and key not in reset and ALL not in reset and _still_applies(key, option, config)
     }
-    if not _values(options | restored, "gateway"):
+    if not _values(options | restored, "gateway"):  # without the gateway role, its dependent settings are invalid
         restored = {key: option for key, option in restored.items() if not SETTINGS[key].needs_gateway}
-    if _values(options | restored, "socket-group") not in ((), _values(saved, "socket-group")):
+    socket_group = _values(options | restored, "socket-group")
+    if socket_group and socket_group != _values(saved, "socket-group"):
         restored.pop("socket-mode", None)  # a new group implies 0660, whatever the mode was
     given, sources = dict(config.given), dict(config.sources)
     for key, option in restored.items():
@@ -57,13 +60,11 @@ def merge(config: Config, saved: Mapping[str, SavedOption], reset: Collection[st
 
 
 def _still_applies(key: str, option: SavedOption, config: Config) -> bool:
-    """Return whether to keep a saved setting: it is lost to any new value, or when its line has left the file.
-
-    `layers` has digests of the values given now, strongest first. One that the saved setting overrode is not new.
-    """
-    if layers := config.sources[SETTINGS[key]].layers:
-        return layers[0] in option.overrides
-    return option.origin != config.file
+    """Return whether to restore a saved setting: not if it has a new value now, or its line has left the file."""
+    if digests := config.sources[SETTINGS[key]].digests:
+        return digests[0] in option.overrides  # the value that wins now is one that the saved setting overrode before
+    was_in_file = option.origin == config.file
+    return not was_in_file
 
 
 def _values(options: Mapping[str, SavedOption], key: str) -> tuple[str, ...]:
@@ -83,10 +84,9 @@ def summary(merged: Merged, saved: Mapping[str, SavedOption]) -> list[str]:
     if merged.restored:
         flags = " ".join(as_flag(key, merged.options[key].values) for key in merged.restored)
         messages.append(f"Restored from the last start: {flags} (`up --reset NAME` starts without one).")
-    if changed := [
-        as_flag(key, new.values) for key, new in merged.options.items() if saved.get(key, new).values != new.values
-    ]:
-        messages.append(f"Changed to: {' '.join(changed)}.")
+    changed = [key for key, new in merged.options.items() if key in saved and saved[key].values != new.values]
+    if changed:
+        messages.append(f"Changed to: {' '.join(as_flag(key, merged.options[key].values) for key in changed)}.")
     if merged.dropped:
         messages.append(f"No longer set: {', '.join(f'--{key}' for key in merged.dropped)}.")
     return messages

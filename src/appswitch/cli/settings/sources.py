@@ -21,15 +21,13 @@ class InvalidSetting(UsageError, SwitchError):
 
 
 class SettingSource(NamedTuple):
-    """The source of a setting's value: `description` for `config show`, `location` for errors, and `origin` to save.
+    """Where a setting's value comes from."""
 
-    `layers` has a digest for each of flag, variable and file key that is present, in that order.
-    """
-
-    description: str = "default"
-    location: str = ""
-    origin: str = FLAG
-    layers: tuple[str, ...] = ()
+    description: str = "default"  # for `config show`
+    location: str = ""  # for error messages
+    origin: str = FLAG  # saved with the value: FLAG, ENVIRONMENT or the file's path
+    #: A digest for each of flag, variable and file key that is present, so the first is that of the value in effect.
+    digests: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -73,7 +71,7 @@ def collect(values: Values, environ: Mapping[str, str], uid: int) -> Config:
             source = SettingSource()
         layers = [("flag", flags or None), ("env", variable), ("file", file.table.get(key))]
         digests = (hashlib.sha256(ascii(layer).encode()).hexdigest()[:16] for layer in layers if layer[1] is not None)
-        sources[setting] = source._replace(layers=tuple(digests))
+        sources[setting] = source._replace(digests=tuple(digests))
     return Config(given, sources, file.path)
 
 

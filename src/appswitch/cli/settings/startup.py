@@ -35,9 +35,9 @@ def standalone(config: Config, run_dir: RunDir, uid: int) -> Settings:
         if setting.needs_gateway and config.texts(setting) and not config.ingress:
             raise config.error(setting, "it requires an ingress gateway: add --gateway, or remove it")
     membership_file = membership.file_path(run_dir, os.environ, uid)
-    return Settings(
-        with_host_defaults(config, uid).given, run_dir, membership_file, SwitchSpec.workers not in config.given
-    )
+    given = with_host_defaults(config, uid).given
+    workers_on_demand = SwitchSpec.workers not in config.given
+    return Settings(given, run_dir, membership_file, workers_on_demand)
 
 
 def with_cluster(settings: Settings, config: Config) -> Settings:

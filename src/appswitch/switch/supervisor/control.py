@@ -56,7 +56,7 @@ def listen(path: str, mode: int, gid: int | None) -> socket.socket:
         listener.listen(128)
     except OSError as error:
         listener.close()
-        raise SwitchError(f"cannot create the control socket {path}: {error.strerror or error}") from None
+        raise SwitchError(f"cannot create the socket {path}: {error.strerror or error}") from None
     return listener
 
 
