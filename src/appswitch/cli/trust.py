@@ -41,13 +41,13 @@ _STAGE_MESSAGES = {
 def main(values: Values) -> int:
     match values.args:
         case [] | ["status"]:
-            return _print_status(values, ask(values, GetTrustStatus()))
+            return _show_trust(values, ask(values, GetTrustStatus()))
         case ["init"]:
             ask_own(values, ManageTrust(action="init"))
             _wait_until(lambda: all(_is_settled(host) for host in ask(values, GetTrustStatus())["hosts"]))
             status = ask(values, GetTrustStatus())
             waiting = any(host["state"] == "waiting" for host in status["hosts"])
-            return _print_status(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
+            return _show_trust(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
         case ["enforce"]:
             return _enforce(values)
         case ["export", path]:
@@ -63,7 +63,7 @@ def _is_settled(host: Row) -> bool:
     return bool(host["state"] == "removed" or host["tunnel"] == "up" or host["problems"])
 
 
-def _print_status(values: Values, status: Row) -> int:
+def _show_trust(values: Values, status: Row) -> int:
     if values.one("--output") == "json":
         return report(values, status, (), [])
     for host in status["hosts"] or [{"name": "this host", "problems": status["problems"]}]:
@@ -104,7 +104,7 @@ def _enforce(values: Values) -> int:
         _wait_until(lambda: live <= _hosts_in_tunnel(values))
     unconfirmed = ask_own(values, ManageTrust(action="spread"))  # sends the new stage to all hosts
     replace_keys(values, "appswitch trust enforce")
-    return _print_status(values, ask(values, GetTrustStatus())) or report_unconfirmed(unconfirmed, "is cut off")
+    return _show_trust(values, ask(values, GetTrustStatus())) or report_unconfirmed(unconfirmed, "is cut off")
 
 
 def replace_keys(values: Values, command: str) -> None:
