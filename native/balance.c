@@ -1,4 +1,4 @@
-/* Orders the instances that a connect() tries. trap/program_balancer.py decides the order. Where it depends only on the
+/* Orders the instances that a connect() tries. trap/decisions.py decides the order. Where it depends only on the
  * round-robin position, the core reuses Python's earlier results.
  */
 #include "core.h"

@@ -156,7 +156,7 @@ static bool over_unix(struct attempt *attempt)
     return true;
 }
 
-/* Return whether another worker's listener has set SO_RCVBUF (trap/receive_windows.py). */
+/* Return whether another worker's listener has set SO_RCVBUF (trap/listener_options.py). */
 static bool has_window(Object row)
 {
     char path[48], first;

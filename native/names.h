@@ -1,4 +1,4 @@
-/* Everything that the core uses of Python's objects, by class. trap/core_layout.py verifies it when the core loads.
+/* Everything that the core uses of Python's objects, by class. trap/core_support.py verifies it when the core loads.
  *
  * CLASS(name)              one of core_support.CLASSES, or that module itself; its entries follow
  * CREATED(name)            the same, but the core creates instances without __init__, so it must know every field

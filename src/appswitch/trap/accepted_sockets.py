@@ -34,7 +34,7 @@ class AcceptedSockets:
         self.untracked: set[int] = set()
 
     def add(self, program: TrappedProgram, fd: int, cookie: int) -> None:
-        """Track a socket. If resources are short it stays untracked, and may lose its record (`lost_ends`)."""
+        """Track a socket. If resources are short it stays untracked, and may lose its record (`calls.names`)."""
         with suppress(OSError):
             if program.accepted < 0:
                 with select.epoll() as created:

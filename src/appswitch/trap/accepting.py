@@ -1,4 +1,7 @@
-"""Manages the calls that are blocked in accept(). As in the kernel, a blocked call keeps its listener open."""
+"""Manages the calls that are blocked in accept(). As in the kernel, a blocked call keeps its listener open.
+
+To *park* a trapped call is to leave it unanswered, so that its thread stays blocked.
+"""
 
 from __future__ import annotations
 
@@ -79,10 +82,9 @@ class BlockedAccepts:
         if not listener.held:
             os.dup2(fd, number, inheritable=False)
             listener.held = True
-        if listener.armed:
-            return
-        self._events.arm(listener.handle, number)
-        listener.armed = True
+        if not listener.armed:
+            self._events.arm(listener.handle, number)
+            listener.armed = True
 
     def release(self, listener: Listener) -> None:
         """Close our copy of a listener unless calls wait on it, so that the program's close() really closes it."""
@@ -110,8 +112,7 @@ class BlockedAccepts:
 
     def forget_waiter(self, listener: Listener, tid: int) -> None:
         """Cancel a thread's parked call, because the thread has made a new one."""
-        waiter = listener.waiting.pop(tid, None)
-        if waiter is not None:
+        if (waiter := listener.waiting.pop(tid, None)) is not None:
             waiter.cancel()
 
     def forget_cancelled(self) -> None:

@@ -15,7 +15,7 @@ RETRY_INTERVAL = 0.2
 
 
 class BacklogWaiters:
-    """Callbacks that wait for space in a listener's queue, by the listener's cookie, in FIFO order."""
+    """Callbacks that wait for space in a listener's queue, by the listener's SO_COOKIE, in FIFO order."""
 
     def __init__(self, events: Events) -> None:
         self._events = events
@@ -27,12 +27,12 @@ class BacklogWaiters:
     def __bool__(self) -> bool:
         return bool(self._waiting)
 
-    def hold(self, row: Service, end: int, note: Note, callback: Callable[[], None]) -> None:
-        """Like `wait`, for an existing connection. Its server socket `end` must stay open until the callback."""
-        self.held[end] = row, note
+    def hold(self, row: Service, server_fd: int, note: Note, callback: Callable[[], None]) -> None:
+        """Like `wait`, for an existing connection. Its server socket `server_fd` must stay open until the callback."""
+        self.held[server_fd] = row, note
 
         def release() -> None:
-            del self.held[end]
+            del self.held[server_fd]
             callback()
 
         self.wait(row.cookie, release)

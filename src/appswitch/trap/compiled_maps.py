@@ -14,7 +14,10 @@ from appswitch.trap.waiting_calls import PendingCalls, WaitingCall
 
 
 class CompiledMaps:
-    """Waits for the compiler process to copy the table to BPF maps. After `watch`, each run calls `updated`."""
+    """Waits for the *compiler*, the process that copies the service table to BPF maps.
+
+    After `watch`, each update of the maps calls `updated`.
+    """
 
     def __init__(self, table: Table, pending: PendingCalls) -> None:
         self._table, self._pending = table, pending

@@ -2,7 +2,8 @@
 
 The core passes descriptors as numbers, and keeps ownership of them unless a docstring says otherwise: `old` is the
 program's socket, and `new` its replacement. Functions that it calls for every connection are cached, so that no Python
-code runs on the fast path. A `Reach` is the decision to connect to a service, and `rows` are its instances.
+code runs on the fast path. A `Reach` is the decision to connect to a service, and `rows` are its instances. An `End` is
+the record of a connected socket, and a `Note` has a connection's virtual addresses.
 """
 
 from __future__ import annotations
@@ -42,7 +43,6 @@ from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.calls import accept, connect, listen, waiting
-from appswitch.trap.core_layout import verify as verify
 from appswitch.trap.decisions import Decisions
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -50,12 +50,15 @@ from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.program import TrappedProgram, as_int, read_options
-from appswitch.trap.program_balancer import ProgramBalancer, Rotation
-from appswitch.trap.source_ports import SourcePorts
+from appswitch.trap.decisions import ProgramBalancer, Rotation
+from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.transports import dups, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
+import dis
+from collections.abc import Iterator
+from types import FunctionType, ModuleType
 
 Call = seccomp.Call
 End = ends.End
@@ -109,6 +112,7 @@ put_back = accept.put_back
 deliver_established = accept.deliver_established
 unix_is_wanted = lru_cache(options.unix_is_wanted)
 wait_in_accept = accept.wait
+_ALL_FIELDS = "*"
 
 
 @lru_cache(maxsize=4096)
@@ -172,3 +176,41 @@ def follow_remote(
         worker.hosts.silent()  # drops expired entries, which would keep the core off its fast path
         dialer = remote.resumed(worker, program, reach, rows, end, started_at, time.monotonic())
         remote.follow(worker, program, call, dialer, sock, end, nonblocking=nonblocking)
+
+
+def verify(layout: str, support: ModuleType) -> None:
+    """Check the layout, and raise ImportError on a mismatch. The extension calls this while it loads.
+
+    `layout` is native/names.h with a line for each class: "Class [*] attribute field=index ...". A star means that
+    every field must be listed. `support` is the module `core_support`.
+    """
+    owners = {owner.__name__: owner for owner in support.CLASSES} | {"core_support": support}
+    problems = []
+    for name, *entries in map(str.split, layout.strip().splitlines()):
+        if name in owners:
+            problems += [f"{name}.{problem}" for problem in _mismatches(owners[name], entries)]
+        else:
+            problems.append(f"{name} is not in core_support.CLASSES")
+    if problems:
+        raise ImportError(f"native/names.h does not match the Python code: {', '.join(problems)}")
+
+
+def _mismatches(owner: object, entries: list[str]) -> Iterator[str]:
+    fields = getattr(owner, "_fields", ())
+    wanted = {name: index for name, _, index in (entry.partition("=") for entry in entries) if name != _ALL_FIELDS}
+    present = {*dir(owner), *_assigned(owner)}
+    for name, index in wanted.items():
+        if name not in present:
+            yield f"{name} is missing"
+        elif index and (int(index), name) not in enumerate(fields):
+            yield f"{name} is not at position {index}"
+    if _ALL_FIELDS in entries:
+        yield from (f"{name} would be unset" for name in fields or vars(owner)["__slots__"] if name not in wanted)
+
+
+def _assigned(owner: object) -> Iterator[str]:
+    """Yield the attributes that a class's constructors set. No instance exists yet when the core loads."""
+    for base in getattr(owner, "__mro__", ()):
+        yield from vars(base).get("__dataclass_fields__", ())
+        if isinstance(init := vars(base).get("__init__"), FunctionType):
+            yield from (step.argval for step in dis.get_instructions(init) if step.opname == "STORE_ATTR")

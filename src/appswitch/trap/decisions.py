@@ -1,4 +1,7 @@
-"""Caches where each program's connect() to an address goes, until the service table changes in a relevant way."""
+"""Caches where programs' connects go: the routing decision for an address, and the order of a service's instances.
+
+A `Reach` is the decision to connect to a service. The worker's C extension (native/) reads both caches.
+"""
 
 from __future__ import annotations
 
@@ -10,12 +13,26 @@ from appswitch.model.routing.route import Caller
 from appswitch.table.routes import Dependencies, Routes
 from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
+from collections.abc import Sequence
+from typing import Final, NamedTuple
 
-_MAX_ENTRIES = 10_000
+from appswitch.model.address import is_loopback
+from appswitch.model.health import COMMAND
+from appswitch.model.routing import balance
+from appswitch.model.routing.results import Reach
+from appswitch.model.service import Service
+from appswitch.peer.balancer import Balancer
+from appswitch.peer.hosts import Hosts
+from appswitch.peer.balancer import OpenConnections
+from appswitch.trap.program import TrappedProgram
+
+_MAX_DECISIONS = 10_000
+#: The maximum number of cached rotations, and of rows in all orders of one rotation.
+_MAX_ROTATIONS, _MAX_ROWS = 512, 1024
 
 
 class Decisions:
-    """The cache. The C extension reads it too, but uses only current decisions to connect to a service (`Reach`)."""
+    """The routing decisions. Each is kept until the service table changes in a relevant way."""
 
     def __init__(self, table: Table, routes: Routes) -> None:
         self._table, self._routes = table, routes
@@ -25,8 +42,9 @@ class Decisions:
     def decide(self, program: TrappedProgram, destination: bytes, port: int) -> Decision | Translate:
         """Return the decision for a connect, from the cache if possible.
 
-        An entry outlives a table version if none of its `addresses` has changed since (`generation`). Unless `virtual`
-        is None, the entry also depends on whether the destination still counts as a virtual IP.
+        An entry outlives a table version if none of the `addresses` that it depends on has changed since: `generation`
+        returns the version of an address's last change. Unless `virtual` is None, the entry also depends on whether the
+        destination still counts as a virtual IP.
         """
         version = self._table.version()
         key = (program.number, destination, port)
@@ -41,7 +59,7 @@ class Decisions:
         container = None if program.engine is None else program.engine.container
         caller = Caller(program.identity, program.options.egress, container)
         decision, dependencies = self._routes.connect(caller, destination, port)
-        if len(self._known) >= _MAX_ENTRIES:
+        if len(self._known) >= _MAX_DECISIONS:
             self._known.clear()
         self._known[key] = version, decision, dependencies
         return decision
@@ -49,3 +67,52 @@ class Decisions:
     def forget(self) -> None:
         """Empty the cache, because a program's tags have changed."""
         self._known.clear()
+
+
+class Rotation(NamedTuple):
+    """The cached order for each round-robin turn, or None until it is known. Valid while all hosts respond.
+
+    `orders` is empty if they depend on more than the turn. `reach`, the routing decision, is held to keep its id().
+    """
+
+    reach: Reach
+    service: tuple[bytes, int]
+    orders: list[Sequence[Service] | None]
+    has_ipv6_host: bool
+
+
+class ProgramBalancer(Balancer):
+    """A balancer that also fills in the rotations that the C extension reads."""
+
+    def __init__(self, hosts: Hosts, connections: OpenConnections) -> None:
+        super().__init__(hosts, connections)
+        #: The rotations by program number and by the id() of its routing decision.
+        self._rotations: Final[dict[tuple[int, int], Rotation]] = {}
+
+    def order(self, reach: Reach, program: TrappedProgram) -> Sequence[Service]:
+        """Return the instances in the order in which this program's connect() tries them."""
+        rows, check = reach.instances, program.options.health
+        if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
+            # A health check such as `curl localhost` must reach this instance, and no other.
+            rows = [row for row in rows if not row.remote and row.program == program.number] or rows
+        has_silent_hosts = bool(self._hosts.silent())
+        # All instances can be drained only if a program connects to its own address (model.routing.resolve).
+        ordered = self.order_for(rows, program.identity.vip, program.number) or rows
+        if len(reach.instances) > 1 and not has_silent_hosts:
+            _, service, orders, _ = self._rotation(reach, program, rows, ordered)
+            if orders:
+                orders[self.turns.get(service, 0) % len(orders)] = ordered
+        return ordered
+
+    def _rotation(
+        self, reach: Reach, program: TrappedProgram, rows: Sequence[Service], ordered: Sequence[Service]
+    ) -> Rotation:
+        key = program.number, id(reach)
+        if key not in self._rotations:
+            if len(self._rotations) >= _MAX_ROTATIONS:
+                self._rotations.clear()
+            turns, service = balance.period(rows), (rows[0].vip, rows[0].port)
+            if turns * len(rows) > _MAX_ROWS or any((row.vip, row.port) != service for row in rows):
+                turns = 0
+            self._rotations[key] = Rotation(reach, service, [None] * turns, any(":" in row.real[0] for row in ordered))
+        return self._rotations[key]

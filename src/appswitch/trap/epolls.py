@@ -15,25 +15,25 @@ from appswitch.linux.seccomp import Call
 
 #: The maximum number of cached processes, and of cached large epolls.
 _MAX_CACHED = 512
-#: A process with more epolls than the first limit gets TCP, which needs no move. The second is for all processes.
-MAX_EPOLLS_SEARCHED, _MAX_EPOLLS_ACROSS_PROCESSES, _NO_LIMIT = 16, 256, 1 << 30
-#: An epoll counts as large if its fdinfo exceeds this many bytes (about 200 registrations). Reading it costs 2 µs per
-#: item, and blocks the program's threads. So a large epoll is skipped for the second number of connects.
+#: A process with more epolls than this gets TCP instead of a Unix pair, so that no registration needs to move.
+MAX_EPOLLS_SEARCHED = 16
+_MAX_EPOLLS_ACROSS_PROCESSES, _NO_LIMIT = 256, 1 << 30
+#: An epoll counts as large if its fdinfo exceeds EPOLL_LARGE bytes (about 200 registrations). Reading it costs 2 µs per
+#: item, and blocks the program's threads. So it is not read again for the next _LARGE_SKIPS connects.
 EPOLL_LARGE, _LARGE_SKIPS = 16_000, 256
 
 
 class Epolls:
     """The epolls of one program. `group` returns the process of a thread."""
 
-    __slots__ = ("_copies", "_group", "_known", "_large", "_round")
+    __slots__ = ("_group", "_known", "_large", "_round")
 
     def __init__(self, group: Callable[[int], int]) -> None:
         self._group = group
-        self._round = 0
-        #: For each process: `_round` (the count of epoll_create() calls) at its last scan, and the epolls found.
+        self._round = 0  # the number of epoll_create() calls so far
+        #: For each process: `_round` at its last scan, and the epolls found.
         self._known: dict[int, tuple[int, list[tuple[int, int]]]] = {}
-        self._large: dict[tuple[int, int], int] = {}
-        self._copies: list[int] = []
+        self._large: dict[tuple[int, int], int] = {}  # the remaining skips of each large epoll
 
     @property
     def any(self) -> bool:
@@ -47,11 +47,6 @@ class Epolls:
     def forget(self, process: int) -> None:
         """Drop the cache entry of a process that has exited, because its pid may be reused."""
         self._known.pop(process, None)
-
-    def close(self) -> None:
-        for fd in self._copies:
-            os.close(fd)
-        self._copies.clear()
 
     def containing(self, call: Call, number: int, ours: int, limit: int = _NO_LIMIT) -> list[tuple[int, int]] | None:
         """Return (thread, number) of each epoll that has the caller's socket `number`, of which `ours` is a copy.
@@ -81,10 +76,8 @@ class Epolls:
         if len(candidates) > _MAX_EPOLLS_ACROSS_PROCESSES:
             return None
         matches, _ = self._search(call, candidates, number, ours)
-        self._known[group] = (
-            self._round,
-            [location for location in candidates if location[0] == group or location in matches],
-        )
+        relevant = [location for location in candidates if location[0] == group or location in matches]
+        self._known[group] = self._round, relevant
         return matches
 
     def _search(
@@ -140,30 +133,20 @@ class Epolls:
             self._large[location] = skips - 1
         return skips > 0
 
-    def registrations(self, call: Call, number: int, ours: int) -> list[tuple[int, int, int]]:
-        """Return (a copy of the epoll's descriptor, events, data) for each registration of the caller's socket.
-
-        This object owns the copies, and closes them at the next call.
-        """
-        self.close()
+    def move(self, call: Call, number: int, old: int, new: int) -> None:
+        """Replace `old` by `new` under this number in the caller's epolls. Both are our own descriptors."""
         if not self._round:
-            return []
-        matches = []
-        for location in self.containing(call, number, ours) or ():
+            return
+        for location in self.containing(call, number, old) or ():
             item = epoll.registration(*location, number)
             if item is not None and (copy := pidfd.copy_of(*location)) >= 0:
                 if copy == number:  # epoll keys an item by its number, so the move must put the socket there
                     copy = os.dup(copy)
                     os.close(number)
-                self._copies.append(copy)
-                matches.append((copy, *item))
-        return matches
-
-    def move(self, call: Call, number: int, old: int, new: int) -> None:
-        """Replace `old` by `new` under this number in the caller's epolls. Both are our own descriptors."""
-        if self._round:
-            for location, events, data in self.registrations(call, number, old):
-                epoll.move(location, number, old, new, events, data)
+                try:
+                    epoll.move(copy, number, old, new, *item)
+                finally:
+                    os.close(copy)
 
 
 def release_items(matches: list[tuple[int, epoll.EpollItem]]) -> None:

@@ -32,8 +32,8 @@ SLOW_AFTER, _CHECK_INTERVAL = 0.25, 0.5
 class Handshake:
     """A TCP handshake with the first of `rows`, the instances that `reach` routes to. The program has the socket.
 
-    `end` is that socket's record. `timestamp` is the flow's start time, and `started` is monotonic time. For a blocking
-    connect(), `waiter` is the parked call and `fd` is our copy of the socket. Otherwise they are None and -1.
+    `end` is the worker's record of that socket. `timestamp` is the start time for the flow log, and `started` is
+    monotonic. For a blocking connect(), `waiter` is the unanswered call and `fd` our copy of the socket; else None, -1.
     """
 
     owner: Handshakes

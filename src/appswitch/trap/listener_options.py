@@ -1,19 +1,22 @@
-"""Preserves a listener's socket options when its worker is replaced.
+"""Makes a listener's socket options available to other workers, and to the worker that replaces this one.
 
 The program listens on a Unix socket. Its options are also set on the TCP socket that it originally bound (`native`),
-which the supervisor holds, and are read back from that by the next worker.
+which the supervisor holds, and are read back from that by the next worker. SO_RCVBUF is also published, because it
+sets the receive window in a handshake that the client's worker makes (`transports.tcp`). It is stored as the target of
+a symbolic link below the run directory, which is the current directory.
 """
 
 from __future__ import annotations
 
+import os
 import socket
-from contextlib import closing
+from contextlib import closing, suppress
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import sockopt
 from appswitch.linux.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
 from appswitch.linux.view import View, release, view
-from appswitch.trap import receive_windows
+from appswitch.table.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
 
@@ -33,14 +36,19 @@ _COMPARED = {
     *((IPPROTO_TCP, name) for name in (socket.TCP_DEFER_ACCEPT, socket.TCP_USER_TIMEOUT, socket.TCP_FASTOPEN)),
     (IPPROTO_TCP, sockopt.TCP_NOTSENT_LOWAT),
 }
+RECEIVE_BUFFER = (SOL_SOCKET, SO_RCVBUF)
 #: The buffer options, each with its bit in SO_BUF_LOCK.
-_BUFFERS = {(SOL_SOCKET, SO_SNDBUF): 1, (SOL_SOCKET, SO_RCVBUF): 2}
+_BUFFERS = {(SOL_SOCKET, SO_SNDBUF): 1, RECEIVE_BUFFER: 2}
 
 
-def inherited(sock: View) -> list[tuple[int, int, bytes]]:
-    """Return the non-default options that an accepted socket inherits from this listener (tcp(7))."""
+def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]:
+    """Return the non-default options that accepted sockets inherit from this listener (tcp(7)).
+
+    Those of `options` that a Unix socket supports are moved to the result.
+    """
     values = ((level, name, sock.getsockopt(level, name, size)) for level, name, size in _INHERITED)
-    return [item for item in values if any(item[2])]
+    inherited = [(level, name, value) for level, name, value in values if any(value)]
+    return inherited + [(*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)]
 
 
 def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
@@ -61,10 +69,32 @@ def recover(listener: Listener) -> None:
         options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
         locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
         options |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
-        listener.inherited = inherited(native) + [
-            (*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)
-        ]
+        listener.inherited = take_inherited(native, options)
     finally:
         release(native)
     listener.options = options
-    receive_windows.publish(listener.cookie, options)
+    publish_window(listener.cookie, options)
+
+
+def publish_window(cookie: int, options: Options) -> None:
+    """Publish the receive buffer size of the listener with this SO_COOKIE, unless it has the default."""
+    if RECEIVE_BUFFER in options:
+        withdraw_window(cookie)
+        with suppress(OSError):  # the disk is full, so its connections may be slow
+            os.symlink(options[RECEIVE_BUFFER].hex(), _window_path(cookie))
+
+
+def withdraw_window(cookie: int) -> None:
+    with suppress(OSError):
+        os.unlink(_window_path(cookie))
+
+
+def read_window(cookie: int) -> bytes | None:
+    try:
+        return bytes.fromhex(os.readlink(_window_path(cookie)))
+    except OSError:
+        return None
+
+
+def _window_path(cookie: int) -> str:
+    return f"state/window-{cookie}"  # as in native/local.c

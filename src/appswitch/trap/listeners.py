@@ -17,6 +17,7 @@ import socket
 import time
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import replace
 from itertools import islice
 from typing import Final
@@ -30,7 +31,7 @@ from appswitch.model.service import TCP, Service, instance_number
 from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
-from appswitch.trap import listener_options, receive_windows
+from appswitch.trap import listener_options
 from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
@@ -45,18 +46,14 @@ log = logging.getLogger("appswitch.worker")
 
 #: Seconds from a trapped call to the next sweep for closed listeners. Without trapped calls, no sweep runs.
 SWEEP_AFTER = 1.0
-
 #: With this many new listeners since the last sweep, one runs immediately: a program may open and close them quickly.
 _SWEEP_THRESHOLD = 128
 #: The minimum seconds between sweeps for a user who is at the limit, and who may retry in a loop.
 _MIN_SWEEP_INTERVAL = 0.1
 #: Closed listeners are dropped in batches of this size, a millisecond or two each, so that calls are served in between.
 DROP_BATCH = 16
-
 #: Seconds between log lines about one user exceeding the limit.
 _LOG_INTERVAL = 60.0
-
-ListenerCallback = Callable[[Listener], object]
 
 
 class Listeners:
@@ -75,13 +72,13 @@ class Listeners:
         diag: socket.socket,
         hosts: Hosts,
         *,
-        alone: bool,
+        is_only_worker: bool,
         per_user: int,
-        on_readable: ListenerCallback,
+        on_readable: Callable[[Listener], object],
         new_acceptor: Callable[[Listener], Acceptor],
         changed: Callable[[Service], None],
     ) -> None:
-        """`alone` means that no other worker exists. The limit `per_user` exempts root and the switch's owner."""
+        """`per_user` limits each user's listeners. It exempts root and the switch's owner."""
         self._per_user, self._unlimited = per_user, {0, os.geteuid()}
         self._count_by_user: Counter[int] = Counter()
         self._logged_at: dict[int, float] = {}
@@ -89,13 +86,11 @@ class Listeners:
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
-        self.alone = alone
-        self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store_again)
+        self.is_only_worker = is_only_worker
+        self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store)
         self.changed = changed
-        #: Called shortly after calls that may have made connections.
-        self.after_activity: Callable[[], object] = lambda: None
-        #: Called at the same time, to sample the accept queues.
-        self.on_sweep: Callable[[], object] = lambda: None
+        #: Called in each sweep, which is shortly after calls that may have made connections.
+        self.on_sweep: list[Callable[[], object]] = []
         #: Whether sweeps continue without trapped calls, because a component needs to notice each close promptly.
         self.sweep_continuously = False
         self._diag = diag
@@ -119,7 +114,7 @@ class Listeners:
     def of(self, cookie: int, sock: View) -> Listener | None:
         """Return the listener for this socket, even if another worker's program passed it on."""
         listener = self._by_cookie.get(cookie)
-        if listener is None and not self.alone:
+        if listener is None and not self.is_only_worker:
             listener = self._guests.get(cookie)
             if listener is None and sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
                 return self._add_guest(cookie, sock)
@@ -132,9 +127,6 @@ class Listeners:
     def at_path(self, path: str) -> Listener | None:
         return next((item for item in self._all() if item.row.listener == path), None)
 
-    def at_port(self, program: TrappedProgram, port: int) -> list[Listener]:
-        return [item for item in self._by_cookie.values() if item.program == program.number and item.name[1] == port]
-
     def _all(self) -> Iterator[Listener]:
         yield from self._by_cookie.values()
         yield from self._guests.values()
@@ -145,26 +137,18 @@ class Listeners:
         if isinstance(name, str) and name.startswith("l/"):  # no path of the program's own looks like this (listen.py)
             for row in self._table.services(proto=TCP):
                 if row.cookie == cookie:
-                    listener = self._guests[cookie] = self._from_row(row, [])
+                    listener = self._guests[cookie] = self._from_row(row)
                     return listener
         return None
 
-    def _from_row(self, row: Service, fds: list[int]) -> Listener:
+    def _from_row(self, row: Service, native: int = -1) -> Listener:
         family = socket.AF_INET if row.bound.startswith(MAPPED) else socket.AF_INET6
         native_cookie = 0
-        if fds:
-            with socket.socket(fileno=os.dup(fds[0])) as native:
-                native_cookie = cookie_of(native)
-        listener = Listener(
-            row.cookie,
-            native_cookie,
-            row.program,
-            family,
-            (row.bound, row.port),
-            replace(row, state=UP),  # here the state only says whether it listens; the table has its health
-            fds[0] if fds else -1,
-            -1,
-        )
+        if native >= 0:
+            with socket.socket(fileno=os.dup(native)) as sock:
+                native_cookie = cookie_of(sock)
+        row = replace(row, state=UP)  # here the state only says whether it listens; the table has its health
+        listener = Listener(row.cookie, native_cookie, row.program, family, (row.bound, row.port), row, native)
         self.accepting.watch(listener)
         return listener
 
@@ -193,18 +177,20 @@ class Listeners:
 
     def add(self, listener: Listener) -> None:
         """Register a program's new listener. Its row is not in the table yet."""
-        self._by_cookie[listener.cookie] = listener
-        self._count_by_user[listener.row.uid] += 1
-        self._natives[listener.native_cookie] = listener
+        self._register(listener)
         self.accepting.watch(listener)
         self.real_ports.open(listener)
-        receive_windows.publish(listener.cookie, listener.options)
+        listener_options.publish_window(listener.cookie, listener.options)
         self.sweep_soon()
 
-    def mark_replacement(self, listener: Listener, before: int) -> None:
-        """Note that a listener replaces the shut-down listener with the cookie `before`."""
-        listener.replaced_cookie = before
-        self._natives[before] = listener
+    def _register(self, listener: Listener) -> None:
+        self._by_cookie[listener.cookie] = self._natives[listener.native_cookie] = listener
+        self._count_by_user[listener.row.uid] += 1
+
+    def mark_replacement(self, listener: Listener, old_cookie: int) -> None:
+        """Note that a listener replaces one that was shut down."""
+        listener.replaced_cookie = old_cookie
+        self._natives[old_cookie] = listener
 
     def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         """Rebuild a program's listeners from the table after the previous worker died.
@@ -214,23 +200,21 @@ class Listeners:
         live = self.live()
         for row in self._table.services(program.number, TCP):
             fds = stored.pop(key_of(row.cookie), [])
-            listener = self._from_row(row, fds[:1])
+            listener = self._from_row(row, fds[0] if fds else -1)
             self.real_ports.inherit(listener, fds[1:])
-            self._by_cookie[row.cookie] = listener
-            self._count_by_user[row.uid] += 1
-            self._natives[listener.native_cookie] = listener
+            self._register(listener)
             if row.cookie not in live:
                 self.drop(listener)
             else:
                 listener_options.recover(listener)
                 self.real_ports.resume(listener)
         # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
-        for key, (first, *rest) in stored.items():
-            with socket.socket(fileno=first) as native:
+        for key, (native_fd, *others) in stored.items():
+            with socket.socket(fileno=native_fd) as native:
                 self.reserved_ports.forget(key, program.number, native.getsockname()[1])
-            if rest:
-                real_port.close(rest.pop(0))
-            for fd in rest:
+            if others:  # the real port, and its replay-protection state
+                real_port.close(others.pop(0))
+            for fd in others:
                 os.close(fd)
         self.sweep_soon()
 
@@ -295,11 +279,9 @@ class Listeners:
         for listener in up:
             listener.row = replace(listener.row, state=DOWN)
             self.real_ports.close(listener)
-            receive_windows.withdraw(listener.cookie)
-            try:
+            listener_options.withdraw_window(listener.cookie)
+            with suppress(FileNotFoundError):
                 os.unlink(listener.row.listener)
-            except FileNotFoundError:
-                pass
             self.changed(listener.row)
 
     def refused(self, row: Service) -> None:
@@ -313,9 +295,9 @@ class Listeners:
             self.drop(listener)
 
     def drop_closed(self, program: TrappedProgram, port: int) -> bool:
-        """Drop the program's closed listeners on a port without waiting for a sweep. Returns whether there were any."""
+        """Drop the program's closed listeners on a port now. Returns whether any held the port, or still does."""
         still_reserved = self.reserved_ports.is_held(program, port)
-        on_port = self.at_port(program, port)
+        on_port = [item for item in self._by_cookie.values() if item.program == program.number and item.name[1] == port]
         if not on_port:
             return still_reserved
         self.accepting.forget_cancelled()
@@ -340,8 +322,8 @@ class Listeners:
 
     def _sweep(self) -> None:
         self._sweeping = False
-        self.after_activity()
-        self.on_sweep()
+        for callback in self.on_sweep:
+            callback()
         if not self._by_cookie and not self._guests:
             return
         self.accepting.forget_cancelled()
@@ -361,7 +343,5 @@ class Listeners:
         closed = [listener for cookie, listener in self._by_cookie.items() if cookie not in live]
         self._withdraw(*(listener for cookie, listener in self._by_cookie.items() if live.get(cookie) is False))
         self._drop_in_batches(closed)
-        self._sweep_threshold, self._swept_at = (
-            2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_THRESHOLD,
-            time.monotonic(),
-        )
+        self._sweep_threshold = 2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_THRESHOLD
+        self._swept_at = time.monotonic()

@@ -1,4 +1,9 @@
-"""Finds which of a worker's *ends* (records of connected sockets) may be open, so that the others can be freed."""
+"""Finds which of a worker's *ends* (records of connected sockets) may be open, so that the others can be freed.
+
+Sockets are identified by SO_COOKIE. Listing a namespace's TCP sockets makes the kernel walk its whole connection table,
+which takes milliseconds. So a sweep lists only the programs that have made many connections, and one other in rotation.
+The ends of the remaining programs count as open.
+"""
 
 from __future__ import annotations
 
@@ -10,8 +15,31 @@ from appswitch.table.ends import HOST_NETWORK_KINDS, TCP, UNIX, Ends
 from appswitch.table.store import Table
 from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
-from appswitch.trap.end_sweep import EndSweep
 from appswitch.trap.program import TrappedProgram
+from collections.abc import Mapping
+
+#: A program with fewer new ends than this since its last listing waits for its turn.
+MIN_NEW_ENDS = 64
+
+
+class EndSweep:
+    """Remembers which programs earlier sweeps have listed."""
+
+    def __init__(self) -> None:
+        #: The ends that each program had at its last listing, least recently listed first.
+        self._checked: dict[int, set[int]] = {}
+
+    def choose(self, ends: Mapping[int, set[int]]) -> set[int]:
+        """Return the programs to list now. `ends` has the cookies of each program's TCP ends."""
+        self._checked = {number: previous for number, previous in self._checked.items() if number in ends}
+        for number in ends:
+            self._checked.setdefault(number, set())
+        busy = {number for number, previous in self._checked.items() if len(ends[number] - previous) >= MIN_NEW_ENDS}
+        chosen = busy | set([number for number in self._checked if number not in busy][:1])
+        for number in chosen:
+            del self._checked[number]
+            self._checked[number] = ends[number]
+        return chosen
 
 
 class LiveEnds:
@@ -37,20 +65,18 @@ class LiveEnds:
         for end in ends if by_program else ():
             if end.kind == TCP:
                 by_program[end.program].add(end.cookie)
-        chosen = self._sweep.choose(
-            {number: tcp_ends for number, tcp_ends in by_program.items() if number in self._programs}
-        )
+        attached = {number: tcp_ends for number, tcp_ends in by_program.items() if number in self._programs}
+        chosen = self._sweep.choose(attached)
         for number, tcp_ends in by_program.items():
-            if number in self._programs and number not in chosen:
+            if number in attached and number not in chosen:
                 live |= tcp_ends
                 continue
             live |= self._accepted.cookies(number)
             if number in chosen:
-                cookies = self._programs[number].tcp_cookies()
-                if cookies is None:
+                try:
+                    live |= sock_diag.tcp_cookies(self._programs[number].diag)
+                except OSError:
                     unlistable.add(number)
-                else:
-                    live |= cookies
         if unlistable:
             live |= ends.newest(unlistable)
         if kinds.intersection(HOST_NETWORK_KINDS):

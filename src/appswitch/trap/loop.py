@@ -32,24 +32,25 @@ from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
 from appswitch.table.ends import INITIAL_SIZE, TCP
 from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
-from appswitch.trap.calls import HANDLERS, reconnect
+from appswitch.trap.calls import HANDLERS, accept, detached_route
 from appswitch.trap.engine_network import EngineNetwork
-from appswitch.trap.generators.base import Generator
+from appswitch.trap.generators import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.opened_arrivals import OpenedPorts
+from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.queue_export import QueueExport
-from appswitch.trap.reactions import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
-from appswitch.trap.tagging import retag
 from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.tracing.sink import Sink
+from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
@@ -64,6 +65,18 @@ _TRAPPED = {*_BY_NUMBER, NUMBERS["socket"]}
 
 def _unknown(_: Worker, program: TrappedProgram, call: Call) -> None:
     program.fail(call, errno.ENOSYS)  # the filter is not ours, so another client of the control socket installed it
+
+
+class ListenerReactions:
+    """Implements `worker.Reactions`: connects one worker's events to their handlers."""
+
+    def __init__(self) -> None:
+        self.arrivals, self.published = Arrivals(), PublishedPorts()
+        self.queue_ready = accept.resume
+        self.real_port_acceptor = self.arrivals.new_acceptor
+        self.row_changed = self.published.changed
+        self.on_late_note = accept.await_late_note
+        self.handshake_escalated = remote.take_over
 
 
 class WorkerLoop:
@@ -89,10 +102,11 @@ class WorkerLoop:
         self._watches: dict[int, int] = {}
         #: Programs that have exited, but are not detached yet.
         self._exited: deque[TrappedProgram] = deque()
+        #: The descriptors that the supervisor held for the previous worker, by program and key.
         self._stored: dict[int, dict[str, list[int]]] = {}
         #: Limits on how long the worker waits for each user's tracers.
         self._wait_budgets: dict[int, WaitBudget] = {}
-        self._placeholders = reconnect.left_over(self._worker)
+        self._placeholders = detached_route.left_over(self._worker)
         #: The cookies of the local TCP connections that the previous worker accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}
         for end in self._worker.ends:
@@ -176,7 +190,7 @@ class WorkerLoop:
                     self._opened.forget(number)
             case messages.SetTags(number, tags, request):
                 if (program := self._worker.programs.get(number)) is not None:
-                    retag(self._worker, program, tags)
+                    self._worker.retag(program, tags)
                 self._supervisor.send(messages.Tagged(request))
             case messages.SetWorkerCount(count):
                 self._worker.set_worker_count(count)
@@ -202,7 +216,10 @@ class WorkerLoop:
         generator = self._generator(options, message)
         program = TrappedProgram(message.number, message.identity, options, generator, message.diag, message.acceptors)
         if message.trace is not None:
-            self._trace(program, message.trace)
+            try:
+                program.generator = TracingGenerator(program, self._worker, Sink(message.trace))
+            except OSError as error:
+                log.error("program %d cannot be traced: %s", program.number, error)
         if message.container is not None:
             assert message.engine is not None
             program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
@@ -210,7 +227,7 @@ class WorkerLoop:
         self._idle.programs_changed()
         if message.fallback is not None:
             self._kernel.attach(program, message.hooks, message.fallback)
-        if message.again:
+        if message.again:  # an earlier worker served this program
             self._recover(program)
         self._start_serving(program, message)
         self._watch(program)
@@ -237,12 +254,12 @@ class WorkerLoop:
         stored = self._stored.pop(program.number, {})
         self._recover_ends(program, stored)
         undelivered = handover.take(self._supervisor, stored)
-        stand_ins = inbound.take_stored(stored)
+        unix_listeners = inbound.take_stored(stored)
         self._worker.listeners.recover(program, stored)
         if program.options.generator == KERNEL:
-            self._kernel.recover(program, stand_ins)
-        retag(self._worker, program, program.identity.tags)  # the previous worker may have missed new tags
-        self._events.guard(reconnect.recover, self._worker, program, self._placeholders)
+            self._kernel.recover(program, unix_listeners)
+        self._worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
+        self._events.guard(detached_route.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
             self._events.guard(handover.resume, self._worker, self._arrivals, self._opened, fd, data)
         self._restart_calls(self._worker.pending.left_over())
@@ -281,12 +298,6 @@ class WorkerLoop:
         remaining = [tid for tid in remaining if not ptrace.release(tid)]
         if remaining:
             self._events.call_later(_DETACH_RETRY_INTERVAL, lambda: self._detach_threads(remaining))
-
-    def _trace(self, program: TrappedProgram, fd: int) -> None:
-        try:
-            program.generator = TracingGenerator(program, self._worker, Sink(fd))
-        except OSError as error:
-            log.error("program %d cannot be traced: %s", program.number, error)
 
     def _watch(self, program: TrappedProgram) -> None:
         """Start receiving a program's calls. The main loop reads only plain seccomp; others get a callback."""

@@ -9,11 +9,11 @@ import logging
 import time
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Protocol
 
 from appswitch.channel import messages
 from appswitch.linux import memory
 from appswitch.linux.memory import Headroom
+from appswitch.table.ends import Ends
 from appswitch.trap.events import Events
 from appswitch.trap.supervisor_link import SupervisorLink
 
@@ -25,17 +25,15 @@ _RESERVE_DIVISOR, _MAX_RESERVE = 10, 32 << 20
 _CHECK_INTERVAL = 0.05
 #: Seconds between log lines.
 _LOG_INTERVAL = 60.0
-#: With this many socket records (*ends*), closed ones are swept after a delay in seconds. Each sweep takes about 10 ms,
-#: so the delay doubles up to the maximum.
+#: Once the worker has MANY_ENDS records of connected sockets, those of closed ones are swept after a delay in seconds.
+#: Each sweep takes about 10 ms, so the delay doubles up to the maximum.
 MANY_ENDS, FIRST_SWEEP_DELAY, _MAX_SWEEP_DELAY = 8192, 10.0, 600.0
 
 
 def first_low(limits: Iterable[Headroom]) -> Headroom | None:
     """Return the first memory limit that has too little free space, or None."""
-    return next(
-        (headroom for headroom in limits if headroom.available < min(headroom.limit // _RESERVE_DIVISOR, _MAX_RESERVE)),
-        None,
-    )
+    low = (room for room in limits if room.available < min(room.limit // _RESERVE_DIVISOR, _MAX_RESERVE))
+    return next(low, None)
 
 
 class MemoryMonitor:
@@ -74,20 +72,13 @@ class MemoryMonitor:
 monitor = MemoryMonitor()
 
 
-class SweepableEnds(Protocol):
-    """The connection ends that a worker knows (table.ends)."""
-
-    def __len__(self) -> int: ...
-    def forget_closed(self) -> None: ...
-
-
 class MemoryReclaimer:
     """Asks the supervisor for a fresh worker when most of many connections have closed.
 
     Python cannot return their memory to the system, because small objects that are still in use fragment it.
     """
 
-    def __init__(self, events: Events, ends: SweepableEnds, supervisor: SupervisorLink) -> None:
+    def __init__(self, events: Events, ends: Ends, supervisor: SupervisorLink) -> None:
         self._events, self._ends, self._supervisor = events, ends, supervisor
         self._delay, self._scheduled = FIRST_SWEEP_DELAY, False
 

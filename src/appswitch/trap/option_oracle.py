@@ -42,9 +42,11 @@ class OptionOracle:
             try:
                 with acting_as(uid):
                     reference.setsockopt(level, name, value)
-                    answer = _read(reference, level, name)
-            finally:
-                self._discard(family, listening)
+                    with contextlib.suppress(OSError):
+                        answer = reference.getsockopt(level, name, MAX_OPTION_SIZE)
+            finally:  # the next trial needs a socket with default settings
+                for sock in self._sockets.pop((family, listening)):
+                    sock.close()
             if answer is None:
                 return None
             if level == IPPROTO_TCP and name not in _UNCACHEABLE and len(value) <= _MAX_CACHED_SIZE:
@@ -59,18 +61,6 @@ class OptionOracle:
         if sockets is None:
             sockets = self._sockets[family, listening] = _create_reference(family, listening)
         return sockets[0]
-
-    def _discard(self, family: int, listening: bool) -> None:
-        """Close a reference socket that was modified, because the next trial needs default settings."""
-        for sock in self._sockets.pop((family, listening), ()):
-            sock.close()
-
-
-def _read(reference: socket.socket, level: int, name: int) -> bytes | None:
-    try:
-        return reference.getsockopt(level, name, MAX_OPTION_SIZE)
-    except OSError:
-        return None
 
 
 @contextlib.contextmanager

@@ -1,4 +1,7 @@
-"""Chooses a program's ephemeral ports, within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE."""
+"""Chooses ephemeral ports: those that a program binds, and the virtual source ports of clients that bind none.
+
+Bound ports are within ip_local_port_range (ip(7)) and the socket's IP_LOCAL_PORT_RANGE.
+"""
 
 from __future__ import annotations
 
@@ -7,35 +10,40 @@ import os
 import random
 import threading
 from collections.abc import Iterator
+from contextlib import suppress
+from itertools import chain, repeat
 from socket import IPPROTO_IP
 
 from appswitch.linux import libc
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import IP_LOCAL_PORT_RANGE
 from appswitch.linux.view import View
+import random
+from collections.abc import Iterator
+from itertools import chain, repeat
 
 #: An open file shows the range of the namespace in which it was opened.
 _RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"
 _CLONE_NEWNET = 0x40000000
 LOCAL_PORT_RANGE = (IPPROTO_IP, IP_LOCAL_PORT_RANGE)
 MAX_TRIES = 64
+_FIRST_SOURCE_PORT, _LAST_SOURCE_PORT = 32768, 60999
+_MAX_ADDRESSES = 65_536
 
 
-def open_range(socket: int) -> int:
+def open_range(socket_fd: int) -> int:
     """Open the range file in the socket's namespace, or else in ours: programs start with the host's range."""
     opened: list[int] = []
 
     def enter() -> None:
         """Open the file from a short-lived thread, so that the worker's own namespace does not change."""
-        try:
-            namespace = fcntl.ioctl(socket, SIOCGSKNS)
+        with suppress(OSError):
+            namespace = fcntl.ioctl(socket_fd, SIOCGSKNS)
             try:
                 libc.call("setns", namespace, _CLONE_NEWNET)
             finally:
                 os.close(namespace)
             opened.append(os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC))
-        except OSError:
-            pass
 
     thread = threading.Thread(target=enter)
     thread.start()
@@ -60,3 +68,23 @@ def candidates(first: int, last: int) -> Iterator[int]:
     else:
         for _ in range(MAX_TRIES):
             yield random.randint(first, last)
+
+
+class SourcePorts:
+    """Hands out source ports in sequence, so that they rarely collide (RFC 6056, 3.3). Workers use disjoint sets."""
+
+    def __init__(self, worker: int, workers: int) -> None:
+        self._ports = range(_FIRST_SOURCE_PORT + worker, _LAST_SOURCE_PORT + 1, workers)
+        self._by_address: dict[bytes, Iterator[int]] = {}
+
+    def next(self, source: bytes) -> int:
+        ports = self._by_address.get(source)
+        if ports is None:
+            if len(self._by_address) >= _MAX_ADDRESSES:  # 127.0.0.0/8 alone has more addresses than this
+                self._by_address.clear()
+            rest = self._ports[random.randrange(len(self._ports)) :]
+            ports = self._by_address[source] = chain(rest, chain.from_iterable(repeat(self._ports)))
+        return next(ports)
+
+    def forget(self, source: bytes) -> None:
+        self._by_address.pop(source, None)

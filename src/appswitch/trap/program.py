@@ -1,4 +1,7 @@
-"""A worker's view of one program: access to its threads' descriptors and memory, and replies to its trapped calls."""
+"""A worker's view of one program: access to its threads' descriptors and memory, and replies to its trapped calls.
+
+A *cookie* is a socket's SO_COOKIE. A descriptor's `number` is the one in the program, and `ours` is the worker's own.
+"""
 
 from __future__ import annotations
 
@@ -7,18 +10,19 @@ import fcntl
 import mmap
 import os
 from collections import OrderedDict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from socket import SOL_SOCKET, socket
 
 from appswitch.linux import pidfd, procfs, procmem, program_cgroup, sock_diag
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
-from appswitch.linux.view import View, view
+from appswitch.linux.view import View, release, view
 from appswitch.model.identity import Identity
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.epolls import Epolls
-from appswitch.trap.generators.base import Generator
+from appswitch.trap.generators import Generator
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.port_range import open_range
 
@@ -28,7 +32,7 @@ _MAX_CACHED_THREADS = 1 << 14
 _MAX_TRACKED_SOCKETS = 4096
 _MAX_FDINFO_FILES = 64
 
-Borrowed = View
+Borrowed = View  # a view of our copy of a program's descriptor
 
 #: Whether a program created a namespace, by the namespace's cookie, which is never reused. `namespaces` fills it.
 nested_namespaces: dict[bytes, bool] = {}
@@ -55,6 +59,13 @@ def read_options(sock: View, options: Iterable[tuple[int, int]]) -> dict[tuple[i
         except OSError:
             continue  # setting it must have failed too
     return values
+
+
+def remember(cookies: set[int], cookie: int) -> None:
+    """Add a socket to a set. A full set is emptied first, because closed sockets are never removed from it."""
+    if len(cookies) >= _MAX_TRACKED_SOCKETS:
+        cookies.clear()
+    cookies.add(cookie)
 
 
 class Failure(Exception):
@@ -99,7 +110,7 @@ class TrappedProgram:
         nested_namespaces[self._namespace] = False
         #: The options set on unconnected sockets, by cookie. connect() copies them to the replacement socket.
         self.touched: OrderedDict[int, set[tuple[int, int]]] = OrderedDict()
-        #: Native sockets whose connect() was in progress and then refused. The next connect() reports that.
+        #: Sockets whose non-blocking connect() was refused. The next connect() reports that.
         self.refused: set[int] = set()
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
         self.bound_unanswered: set[int] = set()
@@ -109,14 +120,14 @@ class TrappedProgram:
         self.announcing: dict[int, float] = {}
         #: (Connection, peer address) accepted in a nested namespace for an interrupted call, by listener cookie.
         self.undelivered: dict[int, tuple[int, bytes]] = {}
-        #: The program's epoll in `accepted_sockets`, which also closes it, or -1 until it is needed.
+        #: The program's epoll in `AcceptedSockets`, which also closes it, or -1 until it is needed.
         self.accepted = -1
         self._port_range = -1
         self._pidfds: OrderedDict[int, int] = OrderedDict()
-        self._groups: dict[int, int] = {}
+        self._groups: dict[int, int] = {}  # each thread's process id
         self.epolls = Epolls(self.group)
-        self._fdinfo: dict[tuple[int, int], int] = {}
-        self.engine: EngineNetwork | None = None
+        self._fdinfo: dict[tuple[int, int], int] = {}  # open fdinfo files, by thread and descriptor number
+        self.engine: EngineNetwork | None = None  # for a container: the namespace that its engine made
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
 
@@ -126,7 +137,6 @@ class TrappedProgram:
         self.forget_threads()
         for fd, _ in self.undelivered.values():
             os.close(fd)
-        self.epolls.close()
         if self._port_range >= 0:
             os.close(self._port_range)
         self.generator.close()
@@ -183,6 +193,15 @@ class TrappedProgram:
             os.close(copy)
             raise
 
+    @contextmanager
+    def socket_of(self, call: Call) -> Iterator[Borrowed]:
+        """Borrow the call's first argument for a `with` block. Frequent calls use `borrow`, which is faster."""
+        sock = self.borrow(call, call.a0)
+        try:
+            yield sock
+        finally:
+            release(sock)
+
     def owns(self, sock: View) -> bool:
         """Return whether a socket belongs to the program's own namespace, rather than to the host's or a nested one."""
         return namespace_of(sock) == self._namespace
@@ -207,20 +226,16 @@ class TrappedProgram:
                 raise
             return self.read(call, address, available)
 
-    def write(self, call: Call, address: int, data: bytes) -> None:
-        """Write to the caller's memory. Raises OSError: EFAULT for a bad address, ENOENT if the call was cancelled."""
-        self.generator.write(call, address, data)
+    def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
+        """Write to one or two places in the caller's memory. Raises OSError, as `read` does."""
+        self.generator.write(call, address, data, address2, data2)
 
     def write_sized(self, call: Call, address: int, size_address: int, data: bytes) -> None:
         """Write an address as the kernel does: truncated to the caller's buffer, with the true size written back."""
         size = as_int(int.from_bytes(procmem.read(call.tid, size_address, 4), "little"))
         if size < 0:
             raise Failure(errno.EINVAL)
-        self.write_two(call, address, data[:size], size_address, len(data).to_bytes(4, "little"))
-
-    def write_two(self, call: Call, address: int, data: bytes, address2: int, data2: bytes) -> None:
-        """Like `write`, but to two addresses in one step."""
-        self.generator.write(call, address, data, address2, data2)
+        self.write(call, address, data[:size], size_address, len(data).to_bytes(4, "little"))
 
     def status_flags(self, call: Call, number: int) -> int:
         """Return the open flags of the caller's descriptor, including O_NONBLOCK and O_CLOEXEC."""
@@ -265,12 +280,8 @@ class TrappedProgram:
         namespace_fd = fcntl.ioctl(next(iter(self.acceptors.values())).fileno(), SIOCGSKNS)
         namespace = os.fstat(namespace_fd).st_ino
         os.close(namespace_fd)
-        return [
-            tid
-            for pid in procfs.processes()
-            if program_cgroup.namespace_of(pid) == namespace
-            for tid in procfs.threads(pid)
-        ]
+        processes = (pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == namespace)
+        return [tid for pid in processes for tid in procfs.threads(pid)]
 
     def port_range(self) -> int:
         """Return an open file that shows the program's ephemeral port range."""
@@ -285,11 +296,6 @@ class TrappedProgram:
         self.touched.setdefault(cookie, set()).add((level, name))
         if len(self.touched) > _MAX_TRACKED_SOCKETS:
             self.touched.popitem(last=False)
-
-    def note_refused(self, cookie: int) -> None:
-        if len(self.refused) >= _MAX_TRACKED_SOCKETS:
-            self.refused.clear()
-        self.refused.add(cookie)
 
     def touched_options(self, cookie: int, sock: Borrowed) -> dict[tuple[int, int], bytes]:
         """Return the current values of the options that `touch` recorded for a socket, and forget the record."""
@@ -323,13 +329,6 @@ class TrappedProgram:
     def hand_over(self, call: Call, ours: int, cloexec: bool) -> None:
         """Give the caller a new descriptor, and answer the call with its number."""
         self.generator.hand_over(call, ours, cloexec)
-
-    def tcp_cookies(self) -> set[int] | None:
-        """Return the cookies of the TCP sockets in the program's namespace, or None if they cannot be listed."""
-        try:
-            return sock_diag.tcp_cookies(self.diag)
-        except OSError:
-            return None
 
 
 def as_int(value: int) -> int:

@@ -1,7 +1,7 @@
-"""Lets `policy apply --cut` inspect the connections that no program has accepted yet. This file has both sides.
+"""Lets `policy apply --cut`, which ends newly denied connections, inspect those that no program has accepted yet.
 
 Only a worker can see into an accept queue: it takes each connection out and puts it back at the end, which preserves
-the order. The requesting process gets copies, so nothing is lost if it dies.
+the order. The requesting process (`fetch`) gets copies from the worker (`QueueExport`), so nothing is lost if it dies.
 """
 
 from __future__ import annotations

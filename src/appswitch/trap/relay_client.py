@@ -67,8 +67,5 @@ class RelayClient:
         with suppress(OSError):
             for _ in range(_MAX_PENDING):
                 answer = relay_messages.decode(self._socket.recv(relay_messages.RECEIVE_SIZE))
-                if (
-                    isinstance(answer, RelayAnswer)
-                    and (on_answer := self._callbacks.pop(answer.number, None)) is not None
-                ):
+                if isinstance(answer, RelayAnswer) and (on_answer := self._callbacks.pop(answer.number, None)):
                     on_answer(answer.yes)

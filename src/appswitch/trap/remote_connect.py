@@ -1,8 +1,9 @@
 """Runs the dialer (`peer.dialer`), which tries a service's instances on other hosts in turn, on a program's socket.
 
 All attempts reuse one socket of the host's network, so a failover is invisible to a program that already has it. The
-socket may be blocking, because nothing here waits. The identity header is sent in the SYN (RFC 7413 without its
-cookie), which saves a round trip. Where that is not possible, it is sent before any of the program's data.
+socket may be blocking, because nothing here waits. A *header* tells the other host the client's identity. It is sent
+in the SYN (RFC 7413 without its cookie), which saves a round trip, or else before any of the program's data. A `row` is
+an instance's entry in the service table, and `row.real` the host address and port at which it is reached.
 """
 
 from __future__ import annotations

@@ -4,7 +4,8 @@ A listener's native socket is the TCP socket that the program bound. The supervi
 """
 
 from __future__ import annotations
-
+from collections.abc import Callable
+from typing import NamedTuple
 from collections.abc import Callable
 
 from appswitch.linux.seccomp import Call
@@ -16,6 +17,14 @@ from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.waiting_calls import PendingCalls
 
 
+class _Closing(NamedTuple):
+    """A closed listener whose copy the supervisor still holds, with the callbacks that wait for its port."""
+
+    program: int
+    port: int
+    waiters: list[Callable[[], None]]
+
+
 class ReservedPorts:
     """Tracks the supervisor's copies, because a port is free only when the supervisor has also closed its copy."""
 
@@ -24,16 +33,10 @@ class ReservedPorts:
         self._pending = pending
         self._supervisor = supervisor
         supervisor.set_events(events)
-        #: Closed listeners whose copies the supervisor still holds, by key: (program, port, waiting callbacks).
-        self._closing: dict[str, tuple[int, int, list[Callable[[], None]]]] = {}
+        self._closing: dict[str, _Closing] = {}
 
-    def store(self, program: TrappedProgram, listener: Listener) -> None:
-        """Give the supervisor a listener's native socket and, in a cluster, the socket that other hosts connect to."""
-        assert program.number == listener.program
-        self.store_again(listener)
-
-    def store_again(self, listener: Listener) -> None:
-        """Send the copies again, after that second socket or its replay-protection state (`windows`) has changed."""
+    def store(self, listener: Listener) -> None:
+        """Give the supervisor the native socket; in a cluster also the port for other hosts, and its replay state."""
         fds, windows = [listener.native], listener.windows
         if isinstance(windows, PersistentWindows):
             fds += [listener.real, windows.fd]
@@ -43,14 +46,13 @@ class ReservedPorts:
 
     def forget(self, key: str, program: int, port: int) -> None:
         """Ask the supervisor to close its copies of the native socket that holds this port."""
-        self._closing[key] = (program, port, [])
+        self._closing[key] = _Closing(program, port, [])
         self._supervisor.forget(key)
 
     def forgotten(self, key: str) -> None:
         """Resume the calls that waited for the supervisor to close the copies under this key."""
-        closing = self._closing.pop(key, None)
-        if closing is not None:
-            for resume in closing[2]:
+        if (closing := self._closing.pop(key, None)) is not None:
+            for resume in closing.waiters:
                 self._events.guard(resume)
 
     def is_held(self, program: TrappedProgram, port: int) -> bool:
@@ -64,10 +66,10 @@ class ReservedPorts:
             resume()
             return
         waiting = self._pending.park(program, call)
-        holding[-1][2].append(lambda: waiting.resume(resume))
+        holding[-1].waiters.append(lambda: waiting.resume(resume))
 
-    def _closing_at(self, program: TrappedProgram, port: int) -> list[tuple[int, int, list[Callable[[], None]]]]:
-        return [closing for closing in self._closing.values() if closing[:2] == (program.number, port)]
+    def _closing_at(self, program: TrappedProgram, port: int) -> list[_Closing]:
+        return [item for item in self._closing.values() if item.program == program.number and item.port == port]
 
 
 def key_of(cookie: int) -> str:

@@ -1,4 +1,4 @@
-"""Decides whether a Unix pair could kill a program with SIGPIPE.
+"""Decides whether a Unix socket pair, which replaces a local TCP connection, could kill a program with SIGPIPE.
 
 On a Unix pair, the first write after the peer has closed raises SIGPIPE. Over TCP only the second does, and the peer's
 last data can be read before that. So `--transport auto` uses a Unix pair only if both sides survive the signal.
@@ -18,7 +18,7 @@ from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
-#: A row's transport if its program asked for `auto`, but would be killed by the signal.
+#: A listener's transport in the service table (its *row*) if its program asked for `auto`, but would die of the signal.
 AUTO_TCP = "auto-tcp"
 _MAX_CACHED_THREADS = 256
 _UNKNOWN = Dispositions(0, 0)
@@ -49,7 +49,10 @@ def dies_of_sigpipe(tid: int, call_site: int) -> bool:
 
 
 def at_listen(call: Call, requested: str) -> str:
-    """Return a new listener's transport. One that handles SIGCHLD may pass sockets on: TCP until `at_accept`."""
+    """Return a new listener's transport. A program that handles SIGCHLD may have children with other dispositions.
+
+    It therefore gets TCP until `at_accept` has seen who accepts.
+    """
     signals = _dispositions_of(call.tid, call.ip)
     is_safe = not signals.are_default(signal.SIGPIPE) and signals.are_default(signal.SIGCHLD)
     return requested if is_safe or requested != options.AUTO else AUTO_TCP

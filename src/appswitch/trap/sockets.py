@@ -1,4 +1,7 @@
-"""The `Listener` record, and functions that copy options from a program's socket to its replacement."""
+"""The `Listener` record, and functions that copy options from a program's socket to its replacement.
+
+A *cookie* is a socket's SO_COOKIE. A listener's *real port* is the host's TCP port at which other hosts reach it.
+"""
 
 from __future__ import annotations
 
@@ -9,18 +12,9 @@ from typing import NamedTuple
 
 from appswitch.header.connection import Header
 from appswitch.header.window import Windows
+from appswitch.linux import sockopt
 from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.sockopt import (
-    SO_BINDTODEVICE,
-    SO_BINDTOIFINDEX,
-    SO_GENERIC,
-    SO_OOBINLINE,
-    SO_PRIORITY,
-    SO_RCVBUF,
-    SO_RCVLOWAT,
-    SO_REUSEADDR,
-    SO_SNDBUF,
-)
+from appswitch.linux.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
 from appswitch.model.service import Service
 from appswitch.table.ends import Options
 from appswitch.trap.waiting_calls import WaitingCall
@@ -28,10 +22,10 @@ from appswitch.trap.waiting_calls import WaitingCall
 #: Trapped options that a Unix socket supports itself, so that they need only be copied.
 SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, *SO_GENERIC)}
 #: getsockopt() returns twice the value that was set (socket(7)).
-_DOUBLED = {(SOL_SOCKET, SO_SNDBUF), (SOL_SOCKET, SO_RCVBUF)}
+_DOUBLED = {(SOL_SOCKET, sockopt.SO_SNDBUF), (SOL_SOCKET, sockopt.SO_RCVBUF)}
 #: These name a device in the program's namespace, but the replacement may belong to the host's.
-_DEVICE_OPTIONS = {(SOL_SOCKET, SO_BINDTODEVICE), (SOL_SOCKET, SO_BINDTOIFINDEX)}
-#: TCP_FASTOPEN_CONNECT would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
+_DEVICE_OPTIONS = {(SOL_SOCKET, sockopt.SO_BINDTODEVICE), (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX)}
+#: TCP_FASTOPEN_CONNECT (30) would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
 _NOT_COPIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
 
@@ -69,28 +63,28 @@ class Admitted(NamedTuple):
 class Listener:
     """A program's listening socket: the Unix listener that replaces it, and its row in the service table."""
 
-    cookie: int
+    cookie: int  # of the Unix listener
     native_cookie: int
     program: int
     family: int
-    name: tuple[bytes, int]
+    name: tuple[bytes, int]  # the address and port that getsockname() reports
     row: Service
     native: int  # our copy of the socket that the program bound; it reserves the port in the program's namespace
-    real: int  # the real port: the host's TCP listener for clients on other hosts
-    holder: tuple[int, int] = (0, -1)  # the process and number of the descriptor that was replaced
-    options: Options = field(default_factory=dict)
-    inherited: list[tuple[int, int, bytes]] = field(default_factory=list)
-    waiting: dict[int, WaitingCall] = field(default_factory=dict)  # the threads parked in accept(), oldest first
+    real_port_fd: int = -1
+    holder: tuple[int, int] = (0, -1)  # the process and number of the descriptor that was replaced, if known
+    options: Options = field(default_factory=dict)  # the TCP options that we emulate
+    inherited: list[tuple[int, int, bytes]] = field(default_factory=list)  # (level, name, value) for accepted sockets
+    waiting: dict[int, WaitingCall] = field(default_factory=dict)  # the threads blocked in accept(), oldest first
     acceptor: Acceptor | None = None  # accepts at the real port
-    former: Acceptor | None = None  # accepts at the previous real port, while a cluster moves into its tunnel
-    handle: int = 0  # with `number`, the one-shot watch that reports new connections to the waiting threads
-    number: int = -1
-    replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
-    armed: bool = False
+    previous_acceptor: Acceptor | None = None  # accepts at the old real port, while a cluster moves to WireGuard
+    handle: int = 0  # of the one-shot watch that reports new connections to the waiting threads
+    number: int = -1  # the descriptor number that is reserved for that watch
+    armed: bool = False  # whether that watch will report the next connection
     held: bool = False  # whether `number` is a copy of the Unix listener, which a blocked accept() keeps open
+    replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for other hosts' identity headers
     accepted_by: dict[int, int] = field(default_factory=dict)  # the call site of each thread that has called accept()
     sigpipe_is_fatal: bool = False  # whether a Unix pair could kill one of those threads (sigpipe.py)
-    accepts: int = 0
+    accepts: int = 0  # the number of connections accepted so far
     #: Verified headers by their constant part. For a match, the C extension checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)

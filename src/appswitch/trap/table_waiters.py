@@ -1,4 +1,4 @@
-"""Resumes connects that wait for a service to appear. The table's version is polled only while one is waiting."""
+"""Resumes connects that wait for a service to appear in the service table, which is polled only while one waits."""
 
 from __future__ import annotations
 
@@ -13,12 +13,9 @@ log = logging.getLogger("appswitch.worker")
 
 _POLL_INTERVAL = 0.05
 
-Recheck = Callable[[], bool]
-"""Reads the table again, and returns whether the connect keeps waiting."""
+Recheck = Callable[[], bool]  # reads the table again, and returns whether the connect keeps waiting
+Key = tuple[int, bytes, int]  # thread, virtual IP and port
 
-
-Key = tuple[int, bytes, int]
-"""Thread, virtual IP and port."""
 #: The maximum number of entries in each dictionary. Interrupted calls may never remove theirs.
 _MAX_ENTRIES = 1024
 #: Seconds for which connects do not wait again for a port that did not appear.
@@ -46,15 +43,15 @@ class TableWaiters:
         return deadline
 
     def deadline_for_port(self, vip: bytes, port: int, now: float, seconds: float) -> float:
-        """Return the deadline for an unknown port's row. It is rarely renewed, so that refused connects stay fast."""
+        """Return until when connects wait for an unknown port. It is rarely renewed, so that refusals stay fast."""
         deadline = self._port_deadlines.get((vip, port), 0.0)
         if deadline + _NEGATIVE_CACHE_TIME <= now:
             _evict_oldest(self._port_deadlines)
             deadline = self._port_deadlines[vip, port] = now + seconds
         return deadline
 
-    def on_port_found(self, vip: bytes, port: int) -> None:
-        """Reset a port's deadline because its row arrived, so that its next listener is waited for too."""
+    def reset_port_deadline(self, vip: bytes, port: int) -> None:
+        """Forget a port's deadline because the wait has a result, so that its next listener is waited for too."""
         self._port_deadlines.pop((vip, port), None)
 
     def extend_port_deadline(self, vip: bytes, port: int, deadline: float) -> None:

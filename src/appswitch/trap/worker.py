@@ -1,8 +1,8 @@
-"""The state of a worker, the process that answers programs' trapped socket calls. All its handlers share it.
+"""The shared state of a worker, the process that answers the socket calls that are trapped in programs.
 
-Nothing here may block, either on a program's descriptor or on another process. A *cookie* is a socket's SO_COOKIE. An
-*end* is the record of one connected socket, with the virtual addresses that its program sees. A *row* is a listener's
-entry in the service table, and its *real port* is the host's TCP port at which other hosts reach it.
+`Worker` builds the components that the call handlers (`calls/`) use, and turns a handler's exception into an errno.
+Nothing here may block. A *cookie* is a socket's SO_COOKIE. An *end* is our record of one connected socket, with the
+virtual addresses that its program sees. A *row* is a listener's entry in the service table, which all processes share.
 """
 
 from __future__ import annotations
@@ -22,12 +22,15 @@ from typing import Any, Final, Protocol
 from appswitch.linux import epoll, procfs, sock_diag
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.seccomp import Call
-from appswitch.model.service import Service
+from appswitch.model.identity import Tags
+from appswitch.model.service import TCP, Service
+from appswitch.model.states import DOWN
 from appswitch.peer import handoff
 from appswitch.peer.balancer import OpenConnections
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
+from appswitch.peer.tcp import state_of
 from appswitch.table.counters import Counters
 from appswitch.table.ends import End, Ends
 from appswitch.table.outcomes import Outcomes
@@ -46,11 +49,11 @@ from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
-from appswitch.trap.program_balancer import ProgramBalancer
+from appswitch.trap.decisions import ProgramBalancer
 from appswitch.trap.relay_client import RelayClient
 from appswitch.trap.remote_connect import RemoteConnects
 from appswitch.trap.sockets import Listener
-from appswitch.trap.source_ports import SourcePorts
+from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.waiting_calls import PendingBinds, PendingCalls
@@ -62,26 +65,31 @@ _TABLE_MIN_FD = 1000
 _TCP_CLOSE, _TCP_LISTEN = 7, 10
 #: Seconds without a failure before the next one of its kind is logged.
 _QUIET_PERIOD = 60.0
+#: These usually mean that the caller has exited, or passed an invalid address or descriptor. They are not logged.
+_CALLER_ERRORS = (errno.ESRCH, errno.ENOENT, errno.EFAULT, errno.EBADF, errno.ENOTSOCK)
+#: The errors of a handler that a program may see. Any other becomes ENOBUFS, which every socket call can return.
+_VISIBLE_ERRORS = (errno.EBADF, errno.ENOTSOCK, errno.EFAULT, errno.EINVAL, errno.ENOBUFS, errno.ENOMEM)
 
 Handler = Callable[["Worker", TrappedProgram, Call], None]
 
 
 class Connecting(Protocol):
-    """A connect() in progress, whose outcome a second, blocking connect() can wait for."""
+    """A connect() that waits for space in its server's accept queue (`transports.full_queue`)."""
 
-    def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None: ...
+    def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
+        """Leave a second, blocking connect() on the same socket unanswered until this one has finished."""
 
 
 class Background(Protocol):
-    """A slow connect(), made on a second socket while the program holds a placeholder (`transports.background`).
+    """A slow connect() that the worker makes on a second socket (`transports.background`).
 
-    `pending_error` answers SO_ERROR, and `connect_again` a repeated connect(); `attempt` is that call's `Attempt`.
-    `promised` means that SO_ERROR has already reported success. `fail` gives up with an errno. If the connection is
-    ready, `splice` has the gateway process copy data between it and the placeholder. `close` ends the connect.
+    Meanwhile the program holds a *placeholder*, a socket that stays in SYN_SENT. `pending_error` answers its SO_ERROR,
+    and `connect_again` a repeated connect(). `fail` gives up with an errno. `splice` has the gateway process copy data
+    between the placeholder and the second socket, if that is connected. `close` releases everything.
     """
 
     program: TrappedProgram
-    promised: bool
+    promised: bool  # whether SO_ERROR has already reported success
 
     def pending_error(self, attempt: Any) -> int: ...
     def connect_again(self, attempt: Any) -> bool: ...
@@ -91,19 +99,19 @@ class Background(Protocol):
 
 
 class Reactions(Protocol):
-    """The handlers in higher layers that the worker calls for events of listeners and connects."""
+    """Callbacks into the modules that import this one, and that it therefore cannot import."""
 
     def queue_ready(self, worker: Worker, listener: Listener, /) -> None:
-        """Resume the calls that are blocked on a listener."""
+        """Resume the accept() calls that are blocked on a listener."""
 
     def real_port_acceptor(self, worker: Worker, listener: Listener, /) -> Acceptor:
-        """Return a new acceptor for the listener's real port."""
+        """Return a new acceptor for the host's TCP port at which other hosts reach the listener."""
 
     def row_changed(self, worker: Worker, row: Service, /) -> None:
         """Handle a row that was added to the table, or removed."""
 
-    def on_late_note(self, worker: Worker, carrier: int, /) -> None:
-        """Wait for a client's socket and addresses (the note) to arrive on the accepted Unix connection `carrier`."""
+    def on_late_note(self, worker: Worker, fd: int, /) -> None:
+        """Wait until a client's socket and addresses arrive on `fd`, a Unix connection that was accepted too early."""
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
         """Take over a connect to another host that the C extension (native/) started, but cannot finish."""
@@ -115,22 +123,22 @@ class Worker:
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings, reactions: Reactions) -> None:
         os.chdir(settings.run_dir)  # listeners need short relative paths, because sun_path holds 108 bytes
         self.settings = settings
+        self.is_only_worker = not settings.others_ends
+        self.programs: dict[int, TrappedProgram] = {}
         self.table: Final = _open_table(settings.table)
         self.counters: Final = Counters(settings.counters)
-        self.flows: Final = Outcomes(self.table, self.counters.add)
+        self.flows: Final = Outcomes(self.table, self.counters.add)  # records the outcome of each connect
         self.events: Final = Events(self.counters)
-        self.pending: Final = PendingCalls(settings.pending, self.events)
+        self.pending: Final = PendingCalls(settings.pending, self.events)  # the calls that are not answered yet
         self.pending_binds = PendingBinds(settings.pending + ".bind")
-        self.compiled_maps = CompiledMaps(self.table, self.pending)
+        self.compiled_maps = CompiledMaps(self.table, self.pending)  # waits for BPF maps to follow the table
         self.diag = sock_diag.open_socket()
-        self.programs: dict[int, TrappedProgram] = {}
-        self.hosts: Final = Hosts()
+        self.hosts: Final = Hosts()  # this host's cluster membership, and the state of the other hosts
         self.egress_gateways = EgressGateways(self.table)
         self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
         live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
         self.ends: Final[Ends] = Ends(settings.ends, lambda: live_ends.cookies(self.ends))
-        self.alone = not settings.others_ends
-        self.relay = RelayClient(self.events)
+        self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(
             self.table,
             self.events,
@@ -138,46 +146,59 @@ class Worker:
             supervisor,
             self.diag,
             self.hosts,
-            alone=self.alone,
+            is_only_worker=self.is_only_worker,
             per_user=settings.listeners_per_user,
             on_readable=partial(reactions.queue_ready, self),
             new_acceptor=partial(reactions.real_port_acceptor, self),
             changed=partial(reactions.row_changed, self),
         )
-        self.listeners.after_activity = MemoryReclaimer(self.events, self.ends, supervisor).schedule
-        self.backlog_waiters: Final = BacklogWaiters(self.events)
-        self.table_waiters: Final = TableWaiters(self.events, self.table)
-        #: The connections that wait for space in a listener's queue, by the cookie of the client's socket.
-        self.connecting: Final[dict[int, Connecting]] = {}
+        self.listeners.on_sweep.append(MemoryReclaimer(self.events, self.ends, supervisor).schedule)
+        self.backlog_waiters: Final = BacklogWaiters(self.events)  # connects that wait for space in an accept queue
+        self.table_waiters: Final = TableWaiters(self.events, self.table)  # connects that wait for a service to exist
+        self.connecting: Final[dict[int, Connecting]] = {}  # by the cookie of the client's socket
+        self.background: Final[dict[int, Background]] = {}  # by the cookie of the placeholder
+        # Unfinished connects to other hosts: first those that the C extension runs, then those that Python runs.
         self.handshakes: Final = Handshakes(
             self.events, partial(sock_diag.tcp_connecting, self.diag), partial(reactions.handshake_escalated, self)
         )
         self.remote_connects: Final = RemoteConnects(self.events, self.handshakes)
-        #: The background connects, by the cookie of the placeholder socket that the program holds.
-        self.background: Final[dict[int, Background]] = {}
         #: The channel that passes pairs of sockets to the gateway process, which copies data between them.
         self.splices: SupervisorLink | None = None
-        self.decisions: Final = Decisions(
-            self.table, Routes(self.table, settings.virtual_range, self.egress_gateways.all)
-        )
-        self.decide = self.decisions.decide
+        routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all)
+        self.decisions: Final = Decisions(self.table, routes)
+        self.decide = self.decisions.decide  # returns where a program's connect() goes
         connections = OpenConnections(
             self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
         )
         self.balancer: Final = ProgramBalancer(self.hosts, connections)
         self.source_ports = SourcePorts(settings.index, settings.workers)
-        self.last_reference: Final = epoll.LastReference()
-        self.option_oracle: Final = OptionOracle()
-        self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")
-        self.buffers: Final = handoff.Buffers.probe()
+        self.last_reference: Final = epoll.LastReference()  # tells whether a close() was a socket's last one
+        self.option_oracle: Final = OptionOracle()  # tries socket options on a real TCP socket
+        self.peers = handoff.Peers(f"{settings.run_dir}/state/pids")  # recognises Unix sockets that the switch made
+        self.buffers: Final = handoff.Buffers.probe()  # sizes the buffers of Unix socket pairs
+        #: Reads a client's socket and addresses from an entry of a listener's accept queue.
         self.receiver = handoff.Receiver(self.peers, self.buffers, self.counters, partial(reactions.on_late_note, self))
-        #: When each kind of persistent failure last occurred.
-        self._failed_at: dict[str, float] = {}
+        self._failed_at: dict[str, float] = {}  # when each kind of persistent failure last occurred
 
     def set_worker_count(self, workers: int) -> None:
         self.settings = replace(self.settings, workers=workers)
         self.source_ports = SourcePorts(self.settings.index, workers)
-        self.alone = self.listeners.alone = not self.settings.others_ends
+        self.is_only_worker = self.listeners.is_only_worker = not self.settings.others_ends
+
+    def retag(self, program: TrappedProgram, tags: Tags) -> None:
+        """Use new tags for the program's future connections, and write them to its listeners' rows."""
+        program.identity = replace(program.identity, tags=tags)
+        self.decisions.forget()
+        for row in self.table.services(program.number, TCP):
+            listener = self.listeners.get(row.cookie)
+            if listener is not None and listener.row.state != DOWN and row.tags != tags:
+                listener.row = replace(listener.row, tags=tags)
+                try:
+                    self.table.put_service(listener.row)
+                except OSError as error:
+                    self.table_failed(error)
+                if program.engine is not None:  # new tags may close a container's ports on its engine's network
+                    self.listeners.changed(listener.row)
 
     def handle(self, handler: Handler, program: TrappedProgram, call: Call) -> None:
         """Run a handler. The call gets an answer even if the handler raises."""
@@ -191,7 +212,6 @@ class Worker:
         if isinstance(error, Failure):
             program.fail(call, error.errno)
         elif isinstance(error, OSError):
-            # Usually the thread has exited, or passed an invalid address or descriptor.
             if error.errno in (errno.ENOSPC, errno.EIO):
                 self.table_failed(error)
             elif error.errno not in _CALLER_ERRORS and not self.handle_fd_shortage(error):
@@ -247,45 +267,31 @@ class Worker:
         self.accepted.forget_program(program.number)
         self.source_ports.forget(program.identity.vip)
 
-    # connection ends --------------------------------------------------------------------------------
-
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:
-        """Return the socket's end from any worker, or None. Raises NestedNamespace if a program made its namespace."""
+        """Return any worker's record of a socket, or None. Raises NestedNamespace if a program made its namespace."""
         end = self.ends.get(cookie)
-        if end is None and not self.alone and self._is_an_end(sock):
+        if end is None and not self.is_only_worker and self._may_have_end(sock):
             end = self.ends.find(cookie, self.settings.others_ends)
         if end is None and is_nested(sock):
             raise NestedNamespace
         return end
 
-    def _is_an_end(self, sock: Borrowed) -> bool:
-        """Return whether it can be an end: a connected TCP socket, or a Unix socket of ours that is no listener."""
+    def _may_have_end(self, sock: Borrowed) -> bool:
+        """Return whether the socket is a connected TCP socket, or a Unix socket of ours that is no listener."""
         if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
             return not sock.getsockopt(socket.SOL_SOCKET, socket.SO_ACCEPTCONN) and self.peers.is_ours(sock)
         try:
-            return bool(sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, 1)[0] not in (_TCP_CLOSE, _TCP_LISTEN))
+            return state_of(sock) not in (_TCP_CLOSE, _TCP_LISTEN)
         except OSError:
             return False  # not TCP
-
-
-_CALLER_ERRORS = (errno.ESRCH, errno.ENOENT, errno.EFAULT, errno.EBADF, errno.ENOTSOCK)
-#: The errors of a handler that a program may see. Any other becomes ENOBUFS, which every socket call can return.
-_VISIBLE_ERRORS = {
-    errno.EBADF,
-    errno.ENOTSOCK,
-    errno.EFAULT,
-    errno.EINVAL,
-    errno.ENOBUFS,
-    errno.ENOMEM,
-}
 
 
 def _open_table(path: str) -> Table:
     """Open the table on high descriptor numbers, which programs rarely use.
 
-    To edit a program's epoll, `epoll.move` briefly puts the socket at the program's number in this process. If the
-    table were there, closing it would drop our record locks on LMDB's lock file, and the next process to open the table
-    would reset it. So its numbers go into `never_lent`, for which `epoll.move` forks instead.
+    To edit a program's epoll, `epoll.move` briefly puts a socket at the program's descriptor number in this process.
+    If that closed one of the table's descriptors, we would lose our locks on LMDB's lock file, and the next process to
+    open the table would reset it. So they are listed in `epoll.never_lent`, for whose numbers `epoll.move` forks.
     """
     last = min(_TABLE_MIN_FD, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 4)
     fillers = [os.open(os.devnull, os.O_RDONLY | os.O_CLOEXEC)]

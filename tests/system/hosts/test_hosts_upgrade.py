@@ -15,9 +15,9 @@ Start = Callable[..., Actor]
 #: A version whose workers leave nothing of the real ports to the next one.
 OLDER = """
 from appswitch.trap import reserved_ports
-def store_again(self, listener):
+def store(self, listener):
     self._supervisor.store(reserved_ports.key_of(listener.cookie), listener.program, [listener.native])
-reserved_ports.ReservedPorts.store_again = store_again
+reserved_ports.ReservedPorts.store = store
 """
 
 

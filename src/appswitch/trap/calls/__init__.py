@@ -1,28 +1,37 @@
 """The handlers of trapped calls, with one file for each family of calls.
 
 A handler receives the worker, the program and the call. It answers the call, lets the kernel continue it, raises
-`Failure` with an errno, or parks it. A *native* socket is one that the program created in its own empty namespace.
-connect() and listen() replace it, and the other handlers make the replacement look like the original. `or_nested` adds
-a second handler for sockets of namespaces that the program created itself.
+`Failure` with an errno, or *parks* it: leaves it blocked, to answer later. A *native* socket is one that the program
+created in its own empty namespace. connect() and listen() replace it, and the other handlers make the replacement look
+like the original. `or_nested` adds a second handler for sockets of namespaces that the program created itself.
 """
 
 from __future__ import annotations
 
-from appswitch.trap.calls import accept, bind, connect, epoll, ioctl, listen, names, nested, nested_connections, options
+from appswitch.linux.seccomp import Call
+from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, nested_connections, options
 from appswitch.trap.calls.nested import or_nested
-from appswitch.trap.worker import Handler
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.worker import Handler, Worker
+
+
+def _epoll_create(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Note a new epoll, because replacing one of the program's sockets must then also update its epolls."""
+    program.epolls.on_create()
+    program.proceed(call)
+
 
 HANDLERS: dict[str, Handler] = {
     "connect": or_nested(connect.connect, nested_connections.connect),
     "accept": or_nested(accept.accept, nested_connections.accept),
-    "accept4": or_nested(accept.accept, nested_connections.accept4),
+    "accept4": or_nested(accept.accept, nested_connections.accept),
     "getsockname": or_nested(names.getsockname, nested.getsockname),
     "getpeername": or_nested(names.getpeername, nested.getpeername),
     "bind": or_nested(bind.bind, nested.bind),
     "listen": or_nested(listen.listen, nested_connections.listen),
     "setsockopt": or_nested(options.setsockopt, nested.setsockopt),
     "getsockopt": or_nested(options.getsockopt, nested.getsockopt),
-    "epoll_create": epoll.create,
-    "epoll_create1": epoll.create,
+    "epoll_create": _epoll_create,
+    "epoll_create1": _epoll_create,
     "ioctl": ioctl.ioctl,
 }

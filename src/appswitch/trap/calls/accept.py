@@ -1,7 +1,8 @@
 """Handles a program's trapped accept(2) and accept4(2), in the worker process.
 
-A listener is really a Unix socket. Each entry in its queue is a *carrier*: a connection that brings the server's real
-socket (`end`), and a `Note` with its virtual addresses. A *parked* call is one that is left blocked, to answer later.
+A listener is really a Unix socket. Each entry in its queue is a *carrier*: a Unix connection that brings the server's
+socket (`server_fd`), and a `Note` with its virtual addresses. An `End` is our record of that socket once it is
+accepted. A *parked* call is one that is left blocked, to answer later.
 """
 
 from __future__ import annotations
@@ -30,10 +31,10 @@ from appswitch.trap.transports import full_queue
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
-_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+VALID_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+#: A reply fails with these errors if the call was interrupted, or its thread has exited.
+CANCELLED = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
 _DEFER_ACCEPT = (socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)  # the one option that is not inherited
-
-
 #: Seconds before a retry when no descriptor was available for a connection.
 _RETRY_DELAY = 0.1
 #: The maximum number of calls on one listener that are served before other events.
@@ -44,13 +45,13 @@ class ShutDown(Exception):
     """Raised when the listener was shut down. accept() then fails with EINVAL."""
 
 
-def _flags_of(call: Call) -> int:
+def flags_of(call: Call) -> int:
     return as_int(call.a3) if call.nr == NR.accept4 else 0
 
 
 def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Answer with the next queued connection, or park the call if the listener is blocking."""
-    flags = _flags_of(call)
+    flags = flags_of(call)
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
@@ -64,7 +65,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 return
             native, sock, listener = sock, adopt(program, call, sock, replacement), replacement
             release(native)
-        if flags & ~_FLAGS:
+        if flags & ~VALID_FLAGS:
             raise Failure(errno.EINVAL)
         sigpipe.at_accept(worker, program, call, listener, flags)
         if listener.waiting:
@@ -78,7 +79,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
             if not _answer_accept(worker, program, call, flags, listener, *dequeued):
                 put_back(worker, listener, *dequeued)
             worker.backlog_waiters.wake_one(listener.cookie)
-        elif fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
+        elif not os.get_blocking(sock.fileno()):
             raise Failure(errno.EAGAIN)
         else:
             wait(worker, listener, program, call, sock.fileno())
@@ -96,7 +97,7 @@ def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, Note] | None:
         if events & handoff.SHUTDOWN_EVENTS:
             raise ShutDown
         try:
-            fd = _accept(sock) if worker.alone else _accept_with_timeout(sock)
+            fd = _accept(sock) if worker.is_only_worker else _accept_with_timeout(sock)
         except BlockingIOError:
             return None
         dequeued = worker.receiver.receive(fd)
@@ -121,70 +122,70 @@ def _accept_with_timeout(sock: Borrowed) -> int:
         sock.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, saved_timeout)
 
 
-def deliver(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """Pass a copy of `end` to a blocked accept(), or queue it. Raises BlockingIOError if full, OSError if closed."""
+def deliver(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
+    """Pass a copy to a blocked accept(), or queue it. Raises BlockingIOError if full, or OSError if closed."""
     while (waiter := worker.listeners.accepting.next_waiter(listener)) is not None:
-        copy = os.dup(end)
+        copy = os.dup(server_fd)
         if answer_waiter(worker, waiter, listener, copy, note):
             return
         os.close(copy)
-    handoff.send(handoff.open_carrier(listener.row.listener), end, note)
+    handoff.send(handoff.open_carrier(listener.row.listener), server_fd, note)
 
 
-def deliver_established(worker: Worker, listener: Listener, end: int, note: Note) -> None:
+def deliver_established(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
     """Like `deliver`, for a connection that is already established. It waits for queue space if necessary."""
     try:
-        deliver(worker, listener, end, note)
+        deliver(worker, listener, server_fd, note)
     except BlockingIOError:
-        full_queue.put(worker, listener.row, end, note)
+        full_queue.put(worker, listener.row, server_fd, note)
     except OSError:
         pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-def answer_waiter(worker: Worker, waiter: WaitingCall, listener: Listener, end: int, note: Note) -> bool:
-    """Answer a parked accept() with `end` or an error. Return False, leaving `end` open, if it was cancelled."""
+def answer_waiter(worker: Worker, waiter: WaitingCall, listener: Listener, server_fd: int, note: Note) -> bool:
+    """Answer a parked accept() with the socket or an error. If it was cancelled, return False and close nothing."""
     with waiter:
-        return _answer_accept(worker, waiter.program, waiter.call, _flags_of(waiter.call), listener, end, note)
+        return _answer_accept(worker, waiter.program, waiter.call, flags_of(waiter.call), listener, server_fd, note)
 
 
 def _answer_accept(
-    worker: Worker, program: TrappedProgram, call: Call, flags: int, listener: Listener, end: int, note: Note
+    worker: Worker, program: TrappedProgram, call: Call, flags: int, listener: Listener, server_fd: int, note: Note
 ) -> bool:
     client, server = (note.client, note.client_port), (note.server, note.server_port)
-    cookie, options = cookie_of(view(end)), inherit(listener, end, note.kind)
+    cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, note.kind)
     if call.a1:
         try:
             program.write_sized(call, call.a1, call.a2, sockaddr.encode(listener.family, *client))
         except FileNotFoundError:
             return False  # interrupted
         except (Failure, OSError) as error:
-            os.close(end)
+            os.close(server_fd)
             program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
             return True
     worker.ends.add(End(cookie, program.number, note.kind, listener.family, True, server, client, options=options))
     if note.kind == TCP:
-        worker.accepted.add(program, end, cookie)
+        worker.accepted.add(program, server_fd, cookie)
     if flags & socket.SOCK_NONBLOCK:
-        fcntl.fcntl(end, fcntl.F_SETFL, os.O_NONBLOCK)
+        fcntl.fcntl(server_fd, fcntl.F_SETFL, os.O_NONBLOCK)
     try:
-        program.hand_over(call, end, bool(flags & socket.SOCK_CLOEXEC))
+        program.hand_over(call, server_fd, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
         worker.ends.forget(cookie)
-        fcntl.fcntl(end, fcntl.F_SETFL, 0)  # the next accept() may want a blocking socket
-        if error.errno in (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS):
+        fcntl.fcntl(server_fd, fcntl.F_SETFL, 0)  # the next accept() may want a blocking socket
+        if error.errno in CANCELLED:
             return False
         program.fail(call, errno.EMFILE)
-        put_back(worker, listener, end, note)
+        put_back(worker, listener, server_fd, note)
         return True
-    os.close(end)
+    os.close(server_fd)
     worker.counters.add("accepted")
     listener.accepts += 1
     return True
 
 
-def inherit(listener: Listener, end: int, kind: int) -> Options:
+def inherit(listener: Listener, server_fd: int, kind: int) -> Options:
     """Copy a listener's options to an accepted socket. Returns the emulated options to store with it."""
-    sock = view(end)
+    sock = view(server_fd)
     if kind in (TCP, INGRESS):  # while queued, these are set to reset on close
         sock.setsockopt(SOL_SOCKET, socket.SO_LINGER, END_AT_CLOSE)
     for level, name, value in listener.inherited:
@@ -198,10 +199,10 @@ def inherit(listener: Listener, end: int, kind: int) -> Options:
     return options
 
 
-def put_back(worker: Worker, listener: Listener, end: int, note: Note) -> None:
-    """Put an undelivered connection at the back of the queue, and close `end`. If the listener is gone, reset it."""
-    full_queue.put(worker, listener.row, end, note)
-    os.close(end)
+def put_back(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
+    """Queue an undelivered connection again, and close `server_fd`. If the listener is gone, reset it."""
+    full_queue.put(worker, listener.row, server_fd, note)
+    os.close(server_fd)
 
 
 def wait(worker: Worker, listener: Listener, program: TrappedProgram, call: Call, fd: int) -> None:
@@ -249,10 +250,10 @@ def await_late_note(worker: Worker, carrier: int) -> None:
         dequeued = worker.receiver.receive(carrier)
         if dequeued is None:
             return
-        end, note = dequeued
+        server_fd, note = dequeued
         listener = worker.listeners.at_path(path)
         if listener is not None:
-            deliver_established(worker, listener, end, note)
-        os.close(end)
+            deliver_established(worker, listener, server_fd, note)
+        os.close(server_fd)
 
     handle = worker.events.watch(carrier, on_note)

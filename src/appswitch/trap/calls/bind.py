@@ -20,14 +20,14 @@ from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release
 from appswitch.trap import port_range
 from appswitch.trap.namespaces import is_nested, is_of_host
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.worker import Worker
 
 #: The directory of `relay.loopback`, relative to the run directory.
 _SHARED_DIR = "shared"
 #: Seconds to wait for the relay to prepare a bind(). It may have died, or be delayed by a busy machine.
 _RELAY_TIMEOUT = 2.0
-#: The maximum number of interrupted or unfinished calls that are remembered for a program.
+#: The maximum number of a program's bind() calls that are remembered while they wait for the relay.
 _MAX_TRACKED = 4096
 #: A port is not reused until this many others were, because a peer on another host may still know its previous use.
 _MAX_RECENT_PORTS = 1024
@@ -147,9 +147,7 @@ def _announce(worker: Worker, program: TrappedProgram, call: Call, cookie: int, 
     waiting = worker.pending.park(program, call)
 
     def retry() -> None:
-        if len(program.announced) >= _MAX_TRACKED:  # stale entries of sockets that were closed meanwhile
-            program.announced.clear()
-        program.announced.add(cookie)
+        remember(program.announced, cookie)
         worker.handle(bind, program, call)
 
     def cancel_announcement() -> None:
@@ -190,9 +188,7 @@ def _reply(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> 
     if program.reply(call):
         worker.pending_binds.end(cookie)
     else:
-        if len(program.bound_unanswered) >= _MAX_TRACKED:
-            program.bound_unanswered.clear()
-        program.bound_unanswered.add(cookie)  # the call was interrupted, and will be restarted
+        remember(program.bound_unanswered, cookie)  # the call was interrupted, and will be restarted
 
 
 def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes) -> None:

@@ -16,7 +16,7 @@ import os
 import random
 import socket
 from collections.abc import Iterator, Sequence
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, suppress
 from functools import partial
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
@@ -31,11 +31,13 @@ from appswitch.model.routing.results import ByGateway, Decision, Deny, Leave, Re
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import state_of
 from appswitch.table.ends import REMOTE, TCP, UNIX, End
-from appswitch.trap import memory, options, receive_windows
-from appswitch.trap.calls import reconnect, unknown_port, waiting
+from appswitch.trap import listener_options, memory, options
+from appswitch.trap.calls import detached_route, unknown_port, waiting
 from appswitch.trap.calls.accept import deliver_established
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
+from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
 from appswitch.trap.sockets import Listener
 from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
@@ -98,13 +100,10 @@ def connect_to(
 def _not_tcp(attempt: Attempt, raw: bytes | None) -> None:
     """Handle a connect() on any socket other than a connectable TCP one."""
     if attempt.worker.listeners.of(attempt.cookie, attempt.sock) is not None:
-        _has_family(raw)
+        _has_family(raw)  # an invalid address is reported first
         raise Failure(errno.EISCONN)
-    if (
-        raw
-        and raw[2:].rstrip(b"\0") in _HOST_RESOLVER_SOCKETS
-        and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX
-    ):
+    is_host_resolver = raw and raw[2:].rstrip(b"\0") in _HOST_RESOLVER_SOCKETS
+    if is_host_resolver and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
         raise Failure(errno.ENOENT)
     attempt.program.proceed(attempt.call)
 
@@ -158,7 +157,7 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
             raise Failure(errno.EISCONN)
         waiting = worker.connecting.get(end.cookie)
         if waiting is not None:
-            if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
+            if not os.get_blocking(sock.fileno()):
                 raise Failure(errno.EALREADY)
             waiting.park(program, call, sock)
             return True
@@ -169,7 +168,7 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
             raise Failure(code)
         end.in_progress = not program.reply(call)
         return True
-    if end.in_progress and end.kind != TCP and _state(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
+    if end.in_progress and end.kind != TCP and state_of(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
         end.in_progress = False  # an earlier worker started it, and it has failed or is still pending
     if end.in_progress:
         end.in_progress = not program.reply(call)
@@ -177,13 +176,13 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
     if worker.remote_connects and remote.connect_again(worker, program, call, sock, end):
         return True
     # A real TCP socket knows its own state.
-    state = _state(sock)
+    state = state_of(sock)
     if state == _TCP_CLOSE and end.kind != TCP:
         if (code := sock.getsockopt(SOL_SOCKET, SO_ERROR)) not in (0, errno.ECONNRESET, errno.EPIPE):
             raise Failure(code)  # the result of a non-blocking connect()
         return False
     if state == _TCP_SYN_SENT:
-        if fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK:
+        if not os.get_blocking(sock.fileno()):
             raise Failure(errno.EALREADY)
         egress.wait_established(worker, program, call, os.dup(sock.fileno()))
         return True
@@ -200,10 +199,6 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
     return True
 
 
-def _state(sock: Borrowed) -> int:
-    return sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
-
-
 def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End | None) -> None:
     """Handle connect(AF_UNSPEC). It never runs natively on a host's socket, which could then connect anywhere."""
     if end is None or end.kind == TCP:
@@ -215,10 +210,8 @@ def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
     else:
         if (background := worker.background.get(end.cookie)) is not None:
             background.close()
-        try:
+        with suppress(OSError):  # it was not connected
             sock.shutdown(socket.SHUT_RDWR)
-        except OSError:
-            pass  # it was not connected
         end.closed = True
         worker.ends.persist_closed(end.cookie)
     program.reply(call)
@@ -228,7 +221,7 @@ def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
 
 
 def _route(attempt: Attempt, destination: bytes, port: int) -> None:
-    """Decide where the connection goes, and execute that. A ClusterIP starts at a random endpoint."""
+    """Decide where the connection goes, and execute that. A Kubernetes ClusterIP starts at a random endpoint."""
     if port == _DNS_PORT and not _is_own_dns_server(attempt, destination):
         _connect_to_resolver(attempt, destination, port)
         return
@@ -236,10 +229,8 @@ def _route(attempt: Attempt, destination: bytes, port: int) -> None:
     if not isinstance(decision, cluster_ip.Translate):
         _execute(attempt, destination, port, decision)
         return
-    first, decide = (
-        random.randrange(len(decision.service.endpoints) or 1),
-        partial(attempt.worker.decide, attempt.program),
-    )
+    first = random.randrange(len(decision.service.endpoints) or 1)
+    decide = partial(attempt.worker.decide, attempt.program)
     attempt.cluster_ip = destination, port
     attempt.fallbacks = cluster_ip.choices(decision.service, attempt.cluster_ip, first, decide)
     _execute(attempt, *next(attempt.fallbacks))
@@ -292,9 +283,8 @@ def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, ref
         egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
     elif until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
         background, flow = _in_background(attempt, destination, port), attempt.flow(destination, port)
-        unknown_port.wait(
-            background, until, flow, attempt.started_at, partial(reconnect.resolve, background, attempt.started_at)
-        )
+        on_found = partial(detached_route.resolve, background, attempt.started_at)
+        unknown_port.wait(background, until, flow, attempt.started_at, on_found)
     else:
         _reject(attempt, destination, port, refusal)
 
@@ -307,7 +297,7 @@ def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Re
     closed_address = loopback_address(attempt.family, _CLOSED_PORT, v4=is_v4(destination))
     code = attempt.connect_native(closed_address) if attempt.is_native else errno.ECONNREFUSED
     if code == errno.EINPROGRESS:
-        attempt.program.note_refused(attempt.cookie)
+        remember(attempt.program.refused, attempt.cookie)
     raise Failure(code if code in _SOCKET_STATE_ERRORS else errno.ECONNREFUSED)
 
 
@@ -342,14 +332,9 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
     if code == 0:
         return
     if full:
-        program, call = attempt.program, attempt.call
         _select_instance(attempt, full[0])
-        full_queue.wait(
-            attempt,
-            full[0],
-            note,
-            lambda: worker.handle(partial(connect, started_at=attempt.started_at), program, call),
-        )
+        retry = partial(worker.handle, partial(connect, started_at=attempt.started_at), attempt.program, attempt.call)
+        full_queue.wait(attempt, full[0], note, retry)
     elif (fallback := next(attempt.fallbacks, None)) is not None:
         attempt.row, attempt.server_program = None, 0
         _execute(attempt, *fallback)
@@ -376,7 +361,7 @@ def _select_instance(attempt: Attempt, row: Service) -> Listener | None:
     """Record the chosen instance in the attempt, for the TCP transport. Returns its listener if this worker has it."""
     listener = attempt.worker.listeners.get(row.cookie)
     attempt.row, attempt.dual, attempt.server_program = row, row.dual, row.program
-    attempt.window = listener.options.get(receive_windows.OPTION) if listener else receive_windows.read(row.cookie)
+    attempt.window = listener.options.get(RECEIVE_BUFFER) if listener else read_window(row.cookie)
     return listener
 
 
@@ -401,10 +386,10 @@ def _connect_locally(
         tcp.connect(attempt, deliver, note)
 
 
-def _by_carrier(carrier: _socket.socket, end: int, note: Note) -> None:
+def _by_carrier(carrier: _socket.socket, server_fd: int, note: Note) -> None:
     """Send the server's socket over a carrier, which already has a place in the listener's queue."""
     try:
-        handoff.send(carrier, end, note)
+        handoff.send(carrier, server_fd, note)
     except OSError:
         pass  # the listener has just closed, so the client sees the connection end immediately
 
@@ -423,8 +408,8 @@ def dns_delivery(program: TrappedProgram, destination: bytes) -> Iterator[unix.D
     """Yield a function that passes the server's socket of a DNS connection to the relay. Raises Failure."""
     text = json.dumps({"program": program.number, "server": unpack(destination)}).encode()
 
-    def deliver(end: int, _: Note) -> None:
-        relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
+    def deliver(server_fd: int, _: Note) -> None:
+        relay.sendmsg([text], [(SOL_SOCKET, socket.SCM_RIGHTS, server_fd.to_bytes(4, "little"))])
 
     with closing(_socket.socket(AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)) as relay:
         try:

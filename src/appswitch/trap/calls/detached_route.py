@@ -1,4 +1,9 @@
-"""Executes the routing decision for a `DetachedConnect`, which no trapped call is waiting for."""
+"""Routes and starts a `DetachedConnect`: a connect that goes on although no trapped call is waiting for it.
+
+Usually the program holds a *placeholder* meanwhile, a socket that stays in SYN_SENT (`BackgroundConnect`). Such a
+connect is routed again when its port appears in the service table, or when a new worker takes over. A `Reach` is the
+decision to connect to a service, and an `End` is the worker's record of a socket.
+"""
 
 from __future__ import annotations
 
@@ -13,15 +18,35 @@ from appswitch.trap.calls import unknown_port
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.transports.gateway import GatewayConnect
+import _socket
+from collections.abc import Mapping
+from contextlib import closing, suppress
+
+from appswitch.linux import clock, namespace, placeholder, sock_diag
+from appswitch.model.address import pack
+from appswitch.model.routing.results import Reach
+from appswitch.table.ends import REMOTE, End
+from appswitch.trap.program import TrappedProgram, read_options
+from appswitch.trap.socket_finder import SocketFinder
+from appswitch.trap.transports import remote
+from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.worker import Worker
+
+#: Which options were set is not stored, so the next worker copies those that programs commonly set.
+_COMMON_OPTIONS = [
+    (_socket.IPPROTO_IP, _socket.IP_TOS),
+    *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_NODELAY, _socket.TCP_USER_TIMEOUT)),
+    *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_KEEPIDLE, _socket.TCP_KEEPINTVL, _socket.TCP_KEEPCNT)),
+]
 
 
 def execute(
     connect: DetachedConnect,
     started_at: int,
-    reach: Callable[[Reach, int], None],
+    to_service: Callable[[Reach, int], None],
     direct: Callable[[Flow], None] | None = None,
 ) -> None:
-    """Route and start the connect: `reach` connects to a service, `direct` to the outside (refused if None)."""
+    """Route and start the connect, by `to_service` or, to the outside, by `direct`. Without that it is refused."""
     worker, program, (address, port) = connect.worker, connect.program, connect.end.peer
     decision, flow = worker.decide(program, address, port), partial(flow_of, worker, program, address, port)
     if isinstance(decision, cluster_ip.Translate):
@@ -30,7 +55,7 @@ def execute(
         address, port, decision = next(usable, (address, port, Refuse(NO_LISTENER)))
     worker.flows.audit_decision(decision, program.number, (address, port))
     if isinstance(decision, Reach):
-        reach(decision, port)
+        to_service(decision, port)
     elif isinstance(decision, ByGateway):
         GatewayConnect(connect, decision, flow().decided(decision), started_at).start()
     elif isinstance(decision, Leave) and direct is not None:
@@ -38,7 +63,47 @@ def execute(
     else:
         failure = decision if isinstance(decision, Deny | Refuse) else Refuse(NO_LISTENER)
         if failure.error == errno.ECONNREFUSED and (until := unknown_port.deadline(worker, program, address, port)):
-            unknown_port.wait(connect, until, flow(), started_at, partial(execute, connect, started_at, reach, direct))
+            retry = partial(execute, connect, started_at, to_service, direct)
+            unknown_port.wait(connect, until, flow(), started_at, retry)
         else:
             worker.flows.rejected(program.identity, failure, (address, port), flow(), started_at)
             connect.fail(failure.error)
+
+
+def resolve(connect: BackgroundConnect, started_at: int) -> None:
+    """Route a background connect. A service's instances are dialled over the host's TCP, wherever they are."""
+
+    def to_service(decision: Reach, port: int) -> None:
+        rows = connect.worker.balancer.order(decision, connect.program)
+        connect.worker.balancer.count(rows)
+        remote.dial(connect, decision, port, rows, started_at)
+
+    execute(connect, started_at, to_service)
+
+
+def left_over(worker: Worker) -> dict[int, int]:
+    """Return the inodes of the placeholder sockets that an earlier worker left connecting, by cookie."""
+    with suppress(OSError):
+        return sock_diag.tcp_connecting_to(worker.diag, pack(placeholder.LOOPBACK))
+    return {}
+
+
+def recover(worker: Worker, program: TrappedProgram, placeholders: Mapping[int, int]) -> None:
+    """Restart this program's pending connects. `placeholders` is the result of `left_over`."""
+    for cookie, inode in placeholders.items():
+        end = worker.ends.get(cookie)
+        if end is not None and end.program == program.number and end.kind == REMOTE:
+            finder = SocketFinder(namespace.of_socket(program.diag.fileno()), inode)
+            if (fd := finder.copy()) >= 0:
+                with closing(_socket.socket(fileno=fd)) as sock:
+                    _recover(worker, program, end, finder, sock)
+
+
+def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, sock: _socket.socket) -> None:
+    end.in_progress, end.options = False, read_options(sock, _COMMON_OPTIONS)
+    try:
+        peer = placeholder.new_peer(placeholder.peer_port(sock))
+    except OSError:
+        placeholder.fail(sock)
+        return
+    resolve(BackgroundConnect(worker, program, end, finder, sock.getsockname()[1], peer), clock.now())

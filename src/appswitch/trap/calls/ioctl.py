@@ -22,19 +22,10 @@ SIOCGIFNAME, SIOCGIFCONF, SIOCGIFFLAGS, SIOCGIFADDR = 0x8910, 0x8912, 0x8913, 0x
 SIOCGIFDSTADDR, SIOCGIFBRDADDR, SIOCGIFNETMASK, SIOCGIFMETRIC = 0x8917, 0x8919, 0x891B, 0x891D
 SIOCGIFMTU, SIOCGIFHWADDR, SIOCGIFINDEX, SIOCGIFTXQLEN, SIOCGIFMAP = 0x8921, 0x8927, 0x8933, 0x8942, 0x8970
 SIOCOUTQNSD = 0x894B
+#: The requests that only fill in a struct ifreq.
 _QUERIES = {
-    SIOCGIFNAME,
-    SIOCGIFFLAGS,
-    SIOCGIFADDR,
-    SIOCGIFDSTADDR,
-    SIOCGIFBRDADDR,
-    SIOCGIFNETMASK,
-    SIOCGIFMETRIC,
-    SIOCGIFMTU,
-    SIOCGIFHWADDR,
-    SIOCGIFINDEX,
-    SIOCGIFTXQLEN,
-    SIOCGIFMAP,
+    *(SIOCGIFNAME, SIOCGIFINDEX, SIOCGIFFLAGS, SIOCGIFMETRIC, SIOCGIFMTU, SIOCGIFTXQLEN, SIOCGIFMAP),  # the device
+    *(SIOCGIFADDR, SIOCGIFDSTADDR, SIOCGIFBRDADDR, SIOCGIFNETMASK, SIOCGIFHWADDR),  # its addresses
 }
 #: SIOCSIFFLAGS, ADDR, DSTADDR, BRDADDR, NETMASK, METRIC, MTU, NAME, HWADDR, TXQLEN: they take a plain struct ifreq.
 _SETTINGS = {0x8914, 0x8916, 0x8918, 0x891A, 0x891C, 0x891E, 0x8922, 0x8923, 0x8924, 0x8943}
@@ -56,8 +47,7 @@ _MAX_IFCONF_SIZE = 4096
 
 
 def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
-    sock = program.borrow(call, call.a0)
-    try:
+    with program.socket_of(call) as sock:
         try:
             cookie_of(sock)
         except OSError as error:
@@ -65,8 +55,6 @@ def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
         nested = is_nested(sock)
         fd = sock.fileno() if nested else next(iter(program.acceptors.values())).fileno()
         _answer(program, call, fd, nested)
-    finally:
-        release(sock)
 
 
 def _answer(program: TrappedProgram, call: Call, fd: int, nested: bool) -> None:

@@ -24,15 +24,13 @@ from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.trap import listener_options, receive_windows, sigpipe
-from appswitch.trap import options as options_of
+from appswitch.trap import listener_options, sigpipe
 from appswitch.trap.calls.bind import bind_ephemeral
 from appswitch.trap.namespaces import is_of_host
+from appswitch.trap.options import TCP
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener
 from appswitch.trap.worker import Worker
-
-_IPV6_V6ONLY = 26
 
 #: With this inherited option, close() resets accepted connections. Only TCP can do that.
 _RESET_ON_CLOSE = (SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
@@ -53,20 +51,24 @@ MIN_TIMEOUT = _one_tick()
 
 def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
     backlog = backlog_of(call)
-    sock = program.borrow(call, call.a0)
-    try:
+    with program.socket_of(call) as sock:
         cookie = cookie_of(sock)
         family = sock.getsockopt(SOL_SOCKET, SO_DOMAIN)
-        replacing = worker.listeners.replacement_for(cookie)
-        if replacing is None and (
-            family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM
-        ):
+        is_inet = family in (AF_INET, AF_INET6)
+        if (replacement := worker.listeners.replacement_for(cookie)) is not None:  # a duplicate of a replaced socket
+            try:
+                unix_listener = adopt(program, call, sock, replacement)
+            except Failure:
+                if not is_inet:
+                    raise
+                worker.listeners.drop(replacement)
+                _create_listener(worker, program, call, sock, sock, family, backlog)
+                return
+            unix_listener.listen(backlog)
+            release(unix_listener)
+        elif not is_inet or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
             existing = worker.listeners.get(cookie)
-            if (
-                existing is not None
-                and existing.native >= 0
-                and handoff.poll_now(sock.fileno()) & handoff.SHUTDOWN_EVENTS
-            ):
+            if existing and existing.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUTDOWN_EVENTS:
                 _listen_again(worker, program, call, sock, existing, backlog)
                 return
             # The kernel must not continue the call, because the descriptor could be swapped for a host's socket.
@@ -74,28 +76,14 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 _listen_as_caller(program, call, sock, backlog)
             else:
                 listen_natively(sock, backlog)
-            program.reply(call)
-        elif replacing is not None:
-            try:
-                unix_listener = adopt(program, call, sock, replacing)
-            except Failure:
-                if family not in (AF_INET, AF_INET6):
-                    raise
-                worker.listeners.drop(replacing)
-                _create_listener(worker, program, call, sock, sock, family, backlog)
-                return
-            unix_listener.listen(backlog)
-            release(unix_listener)
-            program.reply(call)
         elif is_of_host(sock):
             raise Failure(errno.EINVAL)  # it would open a port of the host
         elif worker.ends.get(cookie) is not None:
             listen_natively(sock, backlog)  # the socket is connected, so the kernel returns EINVAL
-            program.reply(call)
         else:
             _create_listener(worker, program, call, sock, sock, family, backlog)
-    finally:
-        release(sock)
+            return
+        program.reply(call)
 
 
 def backlog_of(call: Call) -> int:
@@ -116,7 +104,7 @@ def _listen_again(
         if successor is not None:
             worker.listeners.mark_replacement(successor, existing.cookie)
             successor.options, successor.inherited = options, inherited
-            receive_windows.publish(successor.cookie, options)
+            listener_options.publish_window(successor.cookie, options)
     finally:
         release(native)
 
@@ -141,39 +129,23 @@ def _create_listener(
     flags = program.status_flags(call, number)
     instance = worker.listeners.new_instance(program)
     unix_listener = _socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
-    native = -1
     try:
         unix_listener.bind(_path(instance))
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
             fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         options = program.touched_options(cookie_of(sock), sock)
-        inherited = listener_options.inherited(sock) + [
-            (*key, options.pop(key)) for key in SUPPORTED_BY_UNIX.intersection(options)
-        ]
+        inherited = listener_options.take_inherited(sock, options)
         inherited = [item for item in inherited if _try_set(unix_listener, *item) and item[1] != SO_PRIORITY]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
-        transport = (
-            options_of.TCP if _RESET_ON_CLOSE in inherited else sigpipe.at_listen(call, program.options.transport)
-        )
+        transport = TCP if _RESET_ON_CLOSE in inherited else sigpipe.at_listen(call, program.options.transport)
         row = new_row(program, instance, sock, unix_listener, transport)
-        native = os.dup(sock.fileno())
-        listener = Listener(
-            cookie=row.cookie,
-            native_cookie=cookie_of(sock),
-            program=program.number,
-            family=family,
-            name=(address, port),
-            row=row,
-            native=native,
-            real=-1,
-            holder=(program.group(call.tid), number),
-            options=options,
-            inherited=inherited,
-        )
+        listener = new_listener(row, sock, family)
+        listener.holder = program.group(call.tid), number
+        listener.options, listener.inherited = options, inherited
         try:
-            publish(worker, program, listener)
+            publish(worker, listener)
             program.exchange(call, number, held.fileno(), unix_listener.fileno())
             worker.listeners.changed(listener.row)
         except BaseException:
@@ -202,7 +174,7 @@ def new_row(
         name=identity.name,
         tags=identity.tags,
         bound=address,
-        dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, _IPV6_V6ONLY),
+        dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
         listener=_path(instance),
         real=("", 0),
         balance=program.options.balance,
@@ -215,11 +187,17 @@ def new_row(
     )
 
 
-def publish(worker: Worker, program: TrappedProgram, listener: Listener) -> None:
+def new_listener(row: Service, native: Borrowed, family: int) -> Listener:
+    """Return the record of a new listener. It has its own copy of `native`."""
+    name = row.bound, row.port
+    return Listener(row.cookie, cookie_of(native), row.program, family, name, row, os.dup(native.fileno()))
+
+
+def publish(worker: Worker, listener: Listener) -> None:
     """Put a new listener into the table. After an error the caller must drop it."""
     worker.listeners.add(listener)
     worker.listeners.check_balance(listener.row)
-    worker.listeners.reserved_ports.store(program, listener)
+    worker.listeners.reserved_ports.store(listener)
     worker.table.put_service(listener.row)
 
 

@@ -16,14 +16,13 @@ from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_RCVBUFFORCE, SO_SNDBUFFORCE
 from appswitch.linux.view import release
-from appswitch.trap.calls.bind import raw_bind
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.worker import Handler, Worker
 
-Native = Callable[[Worker, TrappedProgram, Call, Borrowed], None]
+NestedHandler = Callable[[Worker, TrappedProgram, Call, Borrowed], None]
 
 #: Lower ports need a privilege. This is the default ip_unprivileged_port_start of a new namespace.
 _FIRST_UNPRIVILEGED_PORT = 1024
@@ -37,30 +36,27 @@ _PRIVILEGED = {
 }
 
 
-def or_nested(handler: Handler, native: Native) -> Handler:
-    """Return a handler that runs `handler`, or the handler `native` if the socket belongs to a nested namespace."""
+def or_nested(handler: Handler, nested: NestedHandler) -> Handler:
+    """Return a handler that runs `handler`, or the handler `nested` if the socket belongs to a nested namespace."""
 
     def either(worker: Worker, program: TrappedProgram, call: Call) -> None:
         try:
             handler(worker, program, call)
         except NestedNamespace:
-            answer(native, worker, program, call)
+            answer(nested, worker, program, call)
 
     return either
 
 
-def answer(native: Native, worker: Worker, program: TrappedProgram, call: Call) -> None:
-    """Run `native` for an IPv4 or IPv6 socket of a nested namespace. Other families are left to the kernel."""
-    sock = program.borrow(call, call.a0)
-    try:
+def answer(nested: NestedHandler, worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Run `nested` for an IPv4 or IPv6 socket of a nested namespace. Other families are left to the kernel."""
+    with program.socket_of(call) as sock:
         if not is_nested(sock):
             raise NestedNamespace  # the descriptor was swapped meanwhile
         if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) in (AF_INET, AF_INET6):
-            native(worker, program, call, sock)
+            nested(worker, program, call, sock)
         else:
             program.proceed(call)
-    finally:
-        release(sock)
 
 
 def call_libc(name: str, *args: libc.Argument) -> int:
@@ -76,23 +72,22 @@ def call_libc(name: str, *args: libc.Argument) -> int:
 
 def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     raw = read_address(program, call)
-    port = int.from_bytes(raw[2:4], "big")
-    if 0 < port < _FIRST_UNPRIVILEGED_PORT and not capabilities.has(
-        call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()
-    ):
+    is_privileged = 0 < int.from_bytes(raw[2:4], "big") < _FIRST_UNPRIVILEGED_PORT
+    if is_privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
         raise Failure(errno.EACCES)
-    if code := raw_bind(sock.fileno(), raw):
-        raise Failure(code)
+    call_libc("bind", sock.fileno(), raw, len(raw))
     program.reply(call)
 
 
 def getsockname(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    program.write_sized(call, call.a1, call.a2, _name("getsockname", sock.fileno()))
+    _, address = call_for_address("getsockname", sock.fileno())
+    program.write_sized(call, call.a1, call.a2, address)
     program.reply(call)
 
 
 def getpeername(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    program.write_sized(call, call.a1, call.a2, _name("getpeername", sock.fileno()))
+    _, address = call_for_address("getpeername", sock.fileno())
+    program.write_sized(call, call.a1, call.a2, address)
     program.reply(call)
 
 
@@ -103,10 +98,11 @@ def read_address(program: TrappedProgram, call: Call) -> bytes:
     return program.read(call, call.a1, length)
 
 
-def _name(call: str, fd: int) -> bytes:
-    raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), c_int_buffer(sockaddr.MAX_SIZE)
-    call_libc(call, fd, raw, size)
-    return raw.raw[: value_of(size)]
+def call_for_address(name: str, fd: int, *flags: int) -> tuple[int, bytes]:
+    """Make a libc call that fills in a sockaddr, and return its result and that address."""
+    raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), _int_buffer(sockaddr.MAX_SIZE)
+    result = call_libc(name, fd, raw, size, *flags)
+    return result, raw.raw[: int.from_bytes(size.raw, "little")]
 
 
 # options ----------------------------------------------------------------------------------------------
@@ -133,17 +129,11 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrow
     if is_netfilter(level, name):
         raise Failure(errno.ENOPROTOOPT)
     length = as_int(int.from_bytes(program.read(call, call.a4, 4), "little"))
-    value, size = ctypes.create_string_buffer(MAX_OPTION_SIZE), c_int_buffer(min(length, MAX_OPTION_SIZE))
+    value, size = ctypes.create_string_buffer(MAX_OPTION_SIZE), _int_buffer(min(length, MAX_OPTION_SIZE))
     call_libc("getsockopt", sock.fileno(), level, name, value, size)
-    program.write_two(call, call.a3, value.raw[: value_of(size)], call.a4, size.raw)
+    program.write(call, call.a3, value.raw[: int.from_bytes(size.raw, "little")], call.a4, size.raw)
     program.reply(call)
 
 
-def c_int_buffer(length: int) -> ctypes.Array[ctypes.c_char]:
-    buffer = ctypes.create_string_buffer(4)
-    buffer.raw = length.to_bytes(4, "little", signed=True)
-    return buffer
-
-
-def value_of(size: ctypes.Array[ctypes.c_char]) -> int:
-    return int.from_bytes(size.raw, "little")
+def _int_buffer(value: int) -> ctypes.Array[ctypes.c_char]:
+    return ctypes.create_string_buffer(value.to_bytes(4, "little", signed=True), 4)

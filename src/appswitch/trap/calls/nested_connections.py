@@ -19,16 +19,15 @@ from appswitch.linux import libc, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL
 from appswitch.peer import handoff
+from appswitch.trap.calls.accept import CANCELLED, VALID_FLAGS, flags_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT
-from appswitch.trap.calls.nested import answer, c_int_buffer, call_libc, read_address, value_of
+from appswitch.trap.calls.nested import answer, call_for_address, call_libc, read_address
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports.attempt import raw_connect
 from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
 
-_ACCEPT_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 _UNSPEC = bytes(2)
-_CANCELLED = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
 _IN_PROGRESS = (errno.EINPROGRESS, errno.EALREADY)
 
 
@@ -38,7 +37,7 @@ def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed,
         code = raw_connect(fd, raw)  # this never blocks
     else:
         code = _connect_nonblocking(sock, raw)
-        if code in _IN_PROGRESS and not _is_nonblocking(sock):
+        if code in _IN_PROGRESS and os.get_blocking(fd):
             code = _connect_nonblocking(sock, raw)  # a second call reports a local connection, established by now
             if code in _IN_PROGRESS:
                 _wait(worker, program, call, sock, _CONNECTED, connect, deadline)
@@ -66,28 +65,19 @@ def listen(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) 
     program.reply(call)
 
 
-def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    _accept(worker, program, call, sock, flags=0)
-
-
-def accept4(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    _accept(worker, program, call, sock, flags=as_int(call.a3))
-
-
-def _accept(
-    worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None, *, flags: int
-) -> None:
-    if flags & ~_ACCEPT_FLAGS:
+def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
+    flags = flags_of(call)
+    if flags & ~VALID_FLAGS:
         raise Failure(errno.EINVAL)
     accepted = program.undelivered.pop(cookie_of(sock), None)
     if accepted is None:
         if sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN) and not handoff.poll_now(sock.fileno()):
-            if _is_nonblocking(sock):
+            if not os.get_blocking(sock.fileno()):
                 raise Failure(errno.EAGAIN)
-            _wait(worker, program, call, sock, _ACCEPTABLE, partial(_accept, flags=flags), deadline)
+            _wait(worker, program, call, sock, _ACCEPTABLE, accept, deadline)
             return
         with _with_min_timeout(sock, socket.SO_RCVTIMEO):  # a program of another worker may share the listener
-            accepted = _accept_now(sock.fileno())
+            accepted = call_for_address("accept4", sock.fileno(), socket.SOCK_CLOEXEC)
     connection_fd, address = accepted
     if call.a1:
         try:
@@ -103,15 +93,10 @@ def _accept(
         program.hand_over(call, connection_fd, bool(flags & socket.SOCK_CLOEXEC))
     except OSError as error:
         program.undelivered[cookie_of(sock)] = accepted
-        if error.errno not in _CANCELLED:
+        if error.errno not in CANCELLED:
             raise Failure(errno.EMFILE) from None
     else:
         os.close(connection_fd)
-
-
-def _accept_now(listener: int) -> tuple[int, bytes]:
-    raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), c_int_buffer(sockaddr.MAX_SIZE)
-    return call_libc("accept4", listener, raw, size, socket.SOCK_CLOEXEC), raw.raw[: value_of(size)]
 
 
 # blocked calls ----------------------------------------------------------------------------------------
@@ -135,13 +120,13 @@ def _wait(
     call: Call,
     sock: Borrowed,
     condition: _WaitCondition,
-    native: Callable[..., None],
+    handler: Callable[..., None],
     deadline: float | None,
 ) -> None:
-    """Retry `native` once the socket is ready or the thread exits. An epoll does not keep the socket open."""
+    """Retry `handler` once the socket is ready or the thread exits. An epoll does not keep the socket open."""
     if deadline is None:
         deadline = deadline_of(sock, condition.option)
-    retry = partial(worker.handle, partial(answer, partial(native, deadline=deadline)), program, call)
+    retry = partial(worker.handle, partial(answer, partial(handler, deadline=deadline)), program, call)
     with contextlib.ExitStack() as cleanup:
         ready = cleanup.enter_context(select.epoll())
         ready.register(sock.fileno(), condition.events)
@@ -152,10 +137,6 @@ def _wait(
         waiting.at_end(cleanup.pop_all().close)
     waiting.until(deadline, condition.timeout_error)
     waiting.watch(ready.fileno(), lambda: waiting.resume(retry))
-
-
-def _is_nonblocking(sock: Borrowed) -> bool:
-    return bool(fcntl.fcntl(sock.fileno(), fcntl.F_GETFL) & os.O_NONBLOCK)
 
 
 @contextlib.contextmanager

@@ -9,53 +9,21 @@ from __future__ import annotations
 
 import errno
 import select
-from socket import (
-    AF_INET,
-    AF_INET6,
-    IP_TOS,
-    IPPROTO_IP,
-    IPPROTO_IPV6,
-    IPPROTO_TCP,
-    IPV6_V6ONLY,
-    SO_DOMAIN,
-    SO_TYPE,
-    SOCK_STREAM,
-    SOL_SOCKET,
-    TCP_INFO,
-    TCP_NODELAY,
-)
+import socket
+from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux import sockaddr
+from appswitch.linux import sockaddr, sockopt
 from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import (
-    REUSEPORT_PROGRAMS,
-    SO_BINDTODEVICE,
-    SO_BINDTOIFINDEX,
-    SO_BUF_LOCK,
-    SO_ERROR,
-    SO_PEERNAME,
-    SO_PRIORITY,
-    SO_RCVBUF,
-    SO_RCVTIMEO,
-    SO_RCVTIMEO_NEW,
-    SO_SNDBUF,
-    TCP_AO_FIRST,
-    TCP_AO_LAST,
-    TCP_INQ,
-    TCP_MD5SIG,
-    TCP_MD5SIG_EXT,
-    TCP_REPAIR,
-    TCP_ULP,
-)
+from appswitch.linux.sockopt import SO_PRIORITY, SO_RCVBUF, SO_RCVTIMEO, SO_SNDBUF
 from appswitch.linux.view import release
 from appswitch.peer import handoff
 from appswitch.table.ends import HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
-from appswitch.trap import listener_options, receive_windows
+from appswitch.trap import listener_options
 from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import MIN_TIMEOUT
-from appswitch.trap.lost_ends import end_or_placeholder
+from appswitch.trap.calls.names import end_or_blank
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX
@@ -63,31 +31,32 @@ from appswitch.trap.transports import remote
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
-_BINDTODEVICE = (SOL_SOCKET, SO_BINDTODEVICE)
-_BINDING = (_BINDTODEVICE, (SOL_SOCKET, SO_BINDTOIFINDEX))
-_TOS, _UNSET = (IPPROTO_IP, IP_TOS), bytes(4)
+# Options as (level, name).
+_BINDTODEVICE = (SOL_SOCKET, sockopt.SO_BINDTODEVICE)
+_BINDING = (_BINDTODEVICE, (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX))
+_RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, sockopt.SO_RCVTIMEO_NEW))
+_PEERNAME, _BUF_LOCK = (SOL_SOCKET, sockopt.SO_PEERNAME), (SOL_SOCKET, sockopt.SO_BUF_LOCK)
+_ERROR, _DOMAIN = (SOL_SOCKET, sockopt.SO_ERROR), (SOL_SOCKET, SO_DOMAIN)
+_NODELAY, _INFO = (IPPROTO_TCP, socket.TCP_NODELAY), (IPPROTO_TCP, socket.TCP_INFO)
+_TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
+REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
+
+_UNSET = bytes(4)
+_TCP_CLOSE_WAIT = b"\x08"  # as the first byte of struct tcp_info
 #: The SO_PRIORITY that each type of service implies (ip(7); ip_tos2prio in net/ipv4/route.c).
 _PRIORITY_OF_TOS = (0, 0, 0, 0, 2, 2, 2, 2, 6, 6, 6, 6, 4, 4, 4, 4)
-_NODELAY = (IPPROTO_TCP, TCP_NODELAY)
-_RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, SO_RCVTIMEO_NEW))
-_PEERNAME, _BUF_LOCK = (SOL_SOCKET, SO_PEERNAME), (SOL_SOCKET, SO_BUF_LOCK)
-_INFO, _TCP_CLOSE_WAIT = (IPPROTO_TCP, TCP_INFO), b"\x08"
-_V6ONLY = (IPPROTO_IPV6, IPV6_V6ONLY)
-_ERROR = (SOL_SOCKET, SO_ERROR)
-_DOMAIN = (SOL_SOCKET, SO_DOMAIN)
 _DEVICES = (b"", b"lo", DEVICE.encode())
 #: The first option of netfilter and IPVS (linux/netfilter*/ip*_tables.h). These would change the host's rules.
 _NETFILTER_IP = 64
 _NETFILTER_IPV6 = {64, 65, 68, 69, 80}
-REUSEPORT = {(SOL_SOCKET, name) for name in REUSEPORT_PROGRAMS}
 #: Options that a Unix socket cannot emulate, with the errno that makes programs fall back (ENOENT for kTLS).
 _UNSUPPORTED = {
-    (IPPROTO_TCP, TCP_ULP): errno.ENOENT,
-    (IPPROTO_TCP, TCP_REPAIR): errno.EPERM,
-    (IPPROTO_TCP, TCP_MD5SIG): errno.ENOPROTOOPT,
-    (IPPROTO_TCP, TCP_MD5SIG_EXT): errno.ENOPROTOOPT,
-    (IPPROTO_TCP, TCP_INQ): errno.ENOPROTOOPT,
-    **{(IPPROTO_TCP, name): errno.ENOPROTOOPT for name in range(TCP_AO_FIRST, TCP_AO_LAST + 1)},
+    (IPPROTO_TCP, sockopt.TCP_ULP): errno.ENOENT,
+    (IPPROTO_TCP, sockopt.TCP_REPAIR): errno.EPERM,
+    (IPPROTO_TCP, sockopt.TCP_MD5SIG): errno.ENOPROTOOPT,
+    (IPPROTO_TCP, sockopt.TCP_MD5SIG_EXT): errno.ENOPROTOOPT,
+    (IPPROTO_TCP, sockopt.TCP_INQ): errno.ENOPROTOOPT,
+    **{(IPPROTO_TCP, name): errno.ENOPROTOOPT for name in range(sockopt.TCP_AO_FIRST, sockopt.TCP_AO_LAST + 1)},
     **dict.fromkeys(REUSEPORT, errno.ENOPROTOOPT),
 }
 
@@ -134,12 +103,13 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         raise Failure(error.errno or errno.ENOPROTOOPT) from None
     if effective is not None:
         if (level, name) == _TOS and options.get(_TOS, _UNSET) != effective:
-            _set_priority(program, call, effective[0])
+            with program.socket_of(call) as sock:
+                sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(effective[0] & 0x1E) >> 1])
         options[level, name] = effective
         if listening and (listener := worker.listeners.get(cookie)):
             listener_options.save(listener, (level, name), effective)
-        if listening and (level, name) == receive_windows.OPTION:
-            receive_windows.publish(cookie, options)
+        if listening and (level, name) == listener_options.RECEIVE_BUFFER:
+            listener_options.publish_window(cookie, options)
     program.reply(call)
 
 
@@ -170,12 +140,16 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         raise Failure(errno.ENOPROTOOPT)
     value = options.get((level, name))
     if (level, name) == _PEERNAME:
-        value = _peer(worker, program, call)
+        with program.socket_of(call) as sock:
+            end = end_or_blank(worker, program, sock)
+        if end is None or end.closed:
+            raise Failure(errno.ENOTCONN)
+        value = sockaddr.encode(end.family, *end.peer)
         if len(value) < length:
             raise Failure(errno.EINVAL)
     elif (level, name) == _V6ONLY and listening and (listener := worker.listeners.known(cookie)):
         value = int(not listener.row.dual).to_bytes(4, "little")
-    elif (level, name) == _BUF_LOCK and value is None:
+    elif (level, name) == _BUF_LOCK and value is None:  # bit 0 says that SO_SNDBUF was set, and bit 1 SO_RCVBUF
         value = (((SOL_SOCKET, SO_SNDBUF) in options) | ((SOL_SOCKET, SO_RCVBUF) in options) << 1).to_bytes(4, "little")
     if value is None:
         try:
@@ -187,21 +161,13 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     value = value[:length]
     if (level, name) == _INFO and value and not listening and _peer_has_closed(program, call):
         value = _TCP_CLOSE_WAIT + value[1:]
-    program.write_two(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
+    program.write(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
     program.reply(call)
-
-
-def _set_priority(program: TrappedProgram, call: Call, tos: int) -> None:
-    sock = program.borrow(call, call.a0)
-    try:
-        sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(tos & 0x1E) >> 1])
-    finally:
-        release(sock)
 
 
 def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Answer SO_ERROR, with the kernel's value unless connect() is in the background, failing over, or waiting."""
-    if worker.table_waiters.held and (raw := waiting.interrupted(worker, program, call)) is not None:
+    if worker.table_waiters.held and (raw := _interrupted_connect(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
         def retry(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -235,37 +201,25 @@ def _write_int(program: TrappedProgram, call: Call, number: int) -> None:
     if length < 0:
         raise Failure(errno.EINVAL)
     value = number.to_bytes(4, "little")[:length]
-    program.write_two(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
+    program.write(call, call.a3, value, call.a4, len(value).to_bytes(4, "little"))
+
+
+def _interrupted_connect(worker: Worker, program: TrappedProgram, call: Call) -> bytes | None:
+    """Return the sockaddr of a `--wait-for` connect() that a signal interrupted, if any. As in Linux, it continues."""
+    with program.socket_of(call) as sock:
+        return worker.table_waiters.held.get(cookie_of(sock))
 
 
 def _peer_has_closed(program: TrappedProgram, call: Call) -> bool:
     """Return whether the peer has stopped sending. Servers check TCP_INFO for that before they reply."""
-    sock = program.borrow(call, call.a0)
-    try:
+    with program.socket_of(call) as sock:
         return bool(handoff.poll_now(sock.fileno()) & select.POLLRDHUP)
-    finally:
-        release(sock)
-
-
-def _peer(worker: Worker, program: TrappedProgram, call: Call) -> bytes:
-    """Return the peer's virtual address, encoded as getpeername() returns it."""
-    sock = program.borrow(call, call.a0)
-    try:
-        end = end_or_placeholder(worker, program, sock)
-    finally:
-        release(sock)
-    if end is None or end.closed:
-        raise Failure(errno.ENOTCONN)
-    return sockaddr.encode(end.family, *end.peer)
 
 
 def _is_untimed(program: TrappedProgram, call: Call) -> bool:
     """Return whether the listener's only timeout is the one that the switch has set."""
-    sock = program.borrow(call, call.a0)
-    try:
+    with program.socket_of(call) as sock:
         return bool(sock.getsockopt(SOL_SOCKET, SO_RCVTIMEO, len(MIN_TIMEOUT)) == MIN_TIMEOUT)
-    finally:
-        release(sock)
 
 
 def _emulated_socket(
@@ -275,16 +229,15 @@ def _emulated_socket(
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
-        end = worker.end_of(cookie, sock) if setting else end_or_placeholder(worker, program, sock)
+        end = worker.end_of(cookie, sock) if setting else end_or_blank(worker, program, sock)
         if end is not None:
             if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # these would act on the host
             if setting and cookie in worker.background:
                 program.touch(cookie, level, name)
-            is_emulated = end.kind == UNIX or (
-                end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN and not setting
-            )
-            is_emulated |= (level, name) == _PEERNAME and not setting
+            # Every socket hides its real peer from getsockopt(), and a host's socket also its real family.
+            is_hidden = (level, name) == _PEERNAME or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN)
+            is_emulated = end.kind == UNIX or (not setting and is_hidden)
             return (end.family, False, end.options, cookie) if is_emulated else None
         listener = worker.listeners.of(cookie, sock)
         if listener is not None:

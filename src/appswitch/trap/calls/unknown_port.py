@@ -1,8 +1,8 @@
 """Handles a connect() to a port of another host's program that is not in the table, because it may be brand new.
 
-A server can send its client a port number (as FTP does) before its switch has replicated the row. So the hosts that
-have the virtual IP are queried in the background. If none has a listener the connect is refused, and otherwise it waits
-for the row.
+A server can send its client a port number (as FTP does) before its listener's *row* in the service table has reached
+this host. So the hosts that have the virtual IP are queried in the background. If none has a listener the connect is
+refused, and otherwise it waits for the row.
 """
 
 from __future__ import annotations
@@ -28,7 +28,8 @@ ROW_TIMEOUT = 5.0
 def deadline(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> float | None:
     """Return the deadline for the port to appear, or None if the connect can be refused now."""
     vip, _ = vip_and_destination(program.identity, destination)
-    if worker.hosts.ring is None or vip == program.identity.vip or worker.table.own_claims(vip):
+    in_cluster = worker.hosts.ring is not None
+    if not in_cluster or vip == program.identity.vip or worker.table.own_claims(vip):
         return None
     now = time.monotonic()
     until = worker.table_waiters.deadline_for_port(destination, port, now, ANSWER_TIMEOUT)
@@ -48,7 +49,7 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, started_at: int, on
     def check() -> bool:
         if waiting and found_service(worker.decide(connect.program, destination, port)):
             stop()
-            waiters.on_port_found(destination, port)
+            waiters.reset_port_deadline(destination, port)
             on_found()
         return waiting
 
@@ -61,7 +62,7 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, started_at: int, on
 
     def on_answer(listens: bool) -> None:
         if not listens:
-            waiters.on_port_found(destination, port)  # the hosts answered, so the next connect may query them again
+            waiters.reset_port_deadline(destination, port)  # the hosts answered, so the next connect may query them again
             refuse()
         elif waiting:
             waiters.extend_port_deadline(destination, port, time.monotonic() + ROW_TIMEOUT)

@@ -5,26 +5,21 @@ from __future__ import annotations
 import errno
 import time
 from socket import SO_SNDTIMEO
-from typing import TYPE_CHECKING
 
-from appswitch.linux.view import release
+from appswitch.linux.seccomp import Call
 from appswitch.model.address import is_v4
 from appswitch.model.containers.sandbox import direct_source
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Refuse, found_service
 from appswitch.table import names
-from appswitch.trap.program import cookie_of
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.waiting_calls import deadline_of
-
-if TYPE_CHECKING:
-    from appswitch.linux.seccomp import Call
-    from appswitch.trap.program import TrappedProgram
-    from appswitch.trap.transports.attempt import Attempt
-    from appswitch.trap.worker import Handler, Worker
+from appswitch.trap.worker import Handler, Worker
 
 
 def wait_target(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bytes:
-    """Return the address to route: the awaited name's real virtual IP, if that differs from the predicted one."""
+    """Return the address to route. `run` predicts an awaited name's virtual IP, but the name may get another one."""
     for name, awaited_port, vip in program.options.wait_for:
         if destination == vip and awaited_port in (0, port):
             actual_vip = _vip_of(worker, program, name)
@@ -76,15 +71,6 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     worker.table_waiters.hold(cookie, raw)
     worker.table_waiters.add(check)
     return True
-
-
-def interrupted(worker: Worker, program: TrappedProgram, call: Call) -> bytes | None:
-    """Return the sockaddr of a held connect() that a signal interrupted, if any. As in Linux, it continues."""
-    sock = program.borrow(call, call.a0)
-    try:
-        return worker.table_waiters.held.get(cookie_of(sock))
-    finally:
-        release(sock)
 
 
 def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:

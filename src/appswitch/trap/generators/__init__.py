@@ -1,4 +1,48 @@
-"""Trap generators (section 5.1 of the paper): how a program's calls reach the worker, and how they are answered.
+"""A *generator* is the mechanism that traps a program's system calls (section 5.1 of the AppSwitch paper).
 
-`base` has the interface; `seccomp` and `ptrace` implement it, and `trap.tracing.generator` wraps any implementation.
+`seccomp` and `ptrace` implement the interface below, and `trap.tracing.generator` wraps any implementation.
 """
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from appswitch.linux.seccomp import Call
+
+
+class Generator(Protocol):
+    """Delivers one program's calls without blocking. A call is *gone* once its thread is interrupted or exits."""
+
+    @property
+    def fd(self) -> int:
+        """A descriptor that is readable while a call can be received, and hangs up when the program has exited."""
+
+    def receive(self) -> Call | None:
+        """Return the next call, or None if it is already gone. Raises OSError."""
+
+    def has_unanswered(self) -> bool:
+        """Return whether any worker, including a dead one, has received a call and not answered it."""
+
+    def valid(self, call: Call) -> bool:
+        """Return whether the thread still waits for the answer."""
+
+    def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
+        """Write to one or two places in the caller's memory. Raises OSError: EFAULT, or ENOENT if the call is gone."""
+
+    def reply(self, call: Call, value: int, error: int = 0) -> bool:
+        """Answer with a value or an errno. Returns False if the call is gone."""
+
+    def proceed(self, call: Call) -> bool:
+        """Let the kernel execute the call. Returns False if the call is gone."""
+
+    def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
+        """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
+        """Atomically install a copy of `ours` in the caller, answer with its number, and return that (-1 if unknown).
+
+        Raises OSError if nothing was installed: EMFILE, or ENOENT or ESRCH if the call is gone.
+        """
+
+    def close(self) -> None:
+        """Release the generator's resources. Afterwards every call counts as gone."""

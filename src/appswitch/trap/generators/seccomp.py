@@ -1,4 +1,4 @@
-"""The default generator, which traps calls by seccomp user notification. native/notify.c is its compiled version."""
+"""The default *generator* (source of trapped calls): seccomp user notification. native/notify.c is its C version."""
 
 from __future__ import annotations
 

@@ -1,19 +1,108 @@
-"""Attaches health checks and queue sampling to a worker's programs, and applies drains to their ports."""
+"""Schedules the health checks of a worker's programs, and applies drains (`appswitch drain`) to their ports.
+
+A `Mark` is a state with its reason. The service table stores one for each program and cause, such as CHECK or DRAIN.
+"""
 
 from __future__ import annotations
 
 from appswitch.model.service import TCP
 from appswitch.model.states import DRAIN
 from appswitch.table.changes import Watcher
-from appswitch.trap.health.checks import HealthChecks
 from appswitch.trap.health.queues import QueueSampler
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
+import logging
+import os
+import time
+
+from appswitch.model.health import COMMAND, Check, HealthState
+from appswitch.model.states import CHECK, DRAIN, STARTING, STOPPING, UNHEALTHY, UP, Mark
+from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.worker import Worker
+
+log = logging.getLogger("appswitch.worker")
+
+#: Seconds until the first check, and the factor by which the delay grows to the interval. A fast starter is used soon.
+_FIRST_DELAY, _GROWTH = 0.1, 1.5
+
+
+class HealthChecks:
+    """Runs one program's checks, one at a time. `runner` is the socket to the process that runs commands, or -1."""
+
+    def __init__(self, worker: Worker, program: TrappedProgram, check: Check, runner: int) -> None:
+        self._worker, self._program, self._check, self._runner = worker, program, check, runner
+        self._probe = (
+            CommandProbe(worker, check, runner, self._on_result)
+            if check.kind == COMMAND
+            else ConnectionProbe(worker, program, check, self._on_result)
+        )
+        self._marked = worker.table.marks.of(program.number).get(CHECK)
+        self._health = HealthState(self._marked.state if self._marked else STARTING)
+        self._delay, self._started_at, self._awaiting_result = _FIRST_DELAY, time.monotonic(), False
+        self._timer = worker.events.call_at(self._started_at + self._delay, self._start_check)
+        self._mark(self._marked or Mark(STARTING))
+
+    def close(self) -> None:
+        self._worker.events.cancel(self._timer)
+        self._probe.stop()
+        if self._runner >= 0:
+            os.close(self._runner)
+
+    def _start_check(self) -> None:
+        self._probe.stop()
+        self._started_at = time.monotonic()
+        if self._worker.table.marks.of(self._program.number).get(DRAIN, Mark(UP)).state == STOPPING:
+            self._schedule_next()
+            return
+        self._awaiting_result = True
+        self._timer = self._worker.events.call_at(self._started_at + self._check.timeout, self._on_timeout)
+        try:
+            self._probe.start()
+        except OSError as error:  # the worker's own failure says nothing about the program
+            if not self._worker.handle_fd_shortage(error):
+                log.warning("program %d cannot be checked: %s", self._program.number, error)
+            self._schedule_next()
+
+    def _on_timeout(self) -> None:
+        self._probe.read()  # the result may be waiting, if this worker is the late one
+        self._on_result(f"{self._probe.timeout_reason} within {self._check.timeout:g} s")
+
+    def _on_result(self, failure: str) -> None:
+        """Handle a check's result: the reason for its failure, or "" if it passed. Only the first result counts."""
+        if not self._awaiting_result:
+            return
+        previous = self._health
+        if not (failure and previous.state == STARTING and self._delay < self._check.interval):
+            self._health = previous.after(self._check, passed=not failure)
+        self._schedule_next()
+        state, label = self._health.state, f"{self._program.identity.label} (program {self._program.number})"
+        if state == UP:
+            self._mark(Mark(UP))
+        elif failure:
+            self._mark(Mark(state, failure))
+        if state == UNHEALTHY != previous.state:
+            log.warning("%s is unhealthy: %s", label, failure)
+        elif previous.state == UNHEALTHY != state:
+            log.info("%s is healthy again", label)
+
+    def _schedule_next(self) -> None:
+        events, interval = self._worker.events, self._check.interval
+        self._awaiting_result = False
+        self._delay = min(self._delay * _GROWTH, interval) if self._health.state == STARTING else interval
+        events.cancel(self._timer)
+        self._timer = events.call_at(self._started_at + self._delay, self._start_check)
+
+    def _mark(self, mark: Mark) -> None:
+        if mark != self._marked:
+            try:
+                self._worker.table.marks.put([self._program.number], CHECK, mark)
+                self._marked = mark
+            except OSError as error:
+                self._worker.table_failed(error)
 
 
 class HealthMonitor:
-    """The health monitor of one worker."""
-
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
         self._queues = QueueSampler(worker)
@@ -24,7 +113,7 @@ class HealthMonitor:
     def attach(self, program: TrappedProgram, runner: int) -> None:
         """Start monitoring a program. Takes ownership of `runner`, the socket to its `launch.check_runner`, or -1."""
         self._queues.recover(program)
-        self._follow_stop(program.number)
+        self._update_refusing(program.number)
         if program.options.health is not None:
             self._checks[program.number] = HealthChecks(self._worker, program, program.options.health, runner)
 
@@ -37,12 +126,12 @@ class HealthMonitor:
         self._drains.clear()
         worker = self._worker
         for program in worker.programs.values():
-            self._follow_stop(program.number)
+            self._update_refusing(program.number)
             if program.options.expose or program.engine is not None:
                 for row in worker.table.services(program.number, TCP):
                     worker.listeners.changed(row)
 
-    def _follow_stop(self, number: int) -> None:
+    def _update_refusing(self, number: int) -> None:
         """Make a program's ports refuse other hosts' connections, from the last step of its stop until `undrain`."""
         table, listeners = self._worker.table, self._worker.listeners
         mark = table.marks.of(number).get(DRAIN)

@@ -25,9 +25,9 @@ from appswitch.trap.worker import Worker
 Report = Callable[[str], None]
 
 _NONBLOCKING = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
-#: The status line must come within the first number of bytes. At most the second is read of a response.
+#: The status line must come within _MAX_HEAD bytes. At most _MAX_RESPONSE bytes of a response are read.
 _MAX_HEAD, _MAX_RESPONSE = 4096, 1 << 20
-#: The maximum number of listeners that one probe tries, if the earlier ones turn out to be closed.
+#: The maximum number of closed listeners, or of results of earlier checks, that one probe skips.
 _MAX_TRIES = 8
 _NO_RUNNER = "the process that runs the command (appswitch-check) has exited: restart the program"
 
@@ -72,7 +72,10 @@ class CommandProbe:
 
 
 class ConnectionProbe:
-    """Passes a socket straight to the program's Unix listener, over a *carrier* connection. No policy applies."""
+    """Connects to the program's listener directly, so no policy applies.
+
+    That is a Unix listener. A *carrier* connection to it brings the program's socket, and a `Note` with its addresses.
+    """
 
     def __init__(self, worker: Worker, program: TrappedProgram, check: Check, report: Report) -> None:
         self._worker, self._program, self._check, self._report = worker, program, check, report

@@ -1,6 +1,7 @@
-"""Samples the accept queues of a worker's listeners, and marks those that are slow or stalled (model.accept_queue).
+"""Samples the accept queues of a worker's listeners, and marks slow or stalled ones in the service table.
 
-The first sample is taken in the sweep after a trapped call. More follow only while time alone can change a state.
+`model.accept_queue` decides the state. The first sample is taken about a second after a trapped call, when the worker
+sweeps its listeners. More follow only while a state can change just because time passes.
 """
 
 from __future__ import annotations
@@ -19,21 +20,20 @@ from appswitch.trap.worker import Worker
 
 log = logging.getLogger("appswitch.worker")
 
-_KIND = "queues"
+#: The name of the channel on which workers wake each other to take a sample.
+_CHANNEL = "queues"
 #: The maximum number of state changes written for one sample. The rest follow with the next.
 _MAX_WRITES = 32
 
 
 class QueueSampler:
-    """The queue sampler of one worker."""
-
     def __init__(self, worker: Worker) -> None:
         self._worker = worker
-        self._tracked: dict[int, tuple[Service, AcceptQueue]] = {}
+        self._tracked: dict[int, tuple[Service, AcceptQueue]] = {}  # by the listener's SO_COOKIE
         self._sampling = False
-        self._wake_ups = changes.Watcher(worker.settings.table, _KIND)
+        self._wake_ups = changes.Watcher(worker.settings.table, _CHANNEL)
         worker.events.watch(self._wake_ups.fd, self._on_wake_up)
-        worker.listeners.on_sweep = self._on_sweep
+        worker.listeners.on_sweep.append(self._on_sweep)
 
     def recover(self, program: TrappedProgram) -> None:
         """Load the states that the previous worker marked for a program."""
@@ -44,10 +44,10 @@ class QueueSampler:
                     self._tracked[row.cookie] = row, AcceptQueue(mark.state, int(mark.state == STALLED))
 
     def _on_sweep(self) -> None:
-        if self._worker.alone:
+        if self._worker.is_only_worker:
             self._start_sampling()
         elif self._tracked or self._lengths():  # our clients may be waiting for a listener whose worker is idle
-            changes.wake(self._worker.settings.table, _KIND)
+            changes.wake(self._worker.settings.table, _CHANNEL)
 
     def _on_wake_up(self, _: int) -> None:
         self._wake_ups.clear()

@@ -24,7 +24,7 @@ from appswitch.table.ends import INGRESS
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
-_PREFIX = "stand-in-"
+_PREFIX = "stand-in-"  # the Unix listener stands in for the program's TCP listener
 #: While this many connections wait for space in the program's queue, further ones stay in the Unix listener's.
 _MAX_DIALING = 8
 
@@ -68,7 +68,7 @@ class KernelListener:
         gate = None if self._closed else self._hooks.gate(self.port)
         return gate is not None and gate.id == self._gate
 
-    def _detached(self) -> bool:
+    def _program_exited(self) -> bool:
         """Return whether the program has exited, so that the descriptors of its hooks are closed."""
         return self.listener.program not in self._worker.programs
 
@@ -79,10 +79,11 @@ class KernelListener:
             self._unix_listener.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
         self._unix_listener.close()
 
-    def _on_accept(self, carrier: int, _address: object) -> None:
-        if (taken := self._worker.receiver.receive(carrier)) is not None:
+    def _on_accept(self, fd: int, _address: object) -> None:
+        if (taken := self._worker.receiver.receive(fd)) is not None:
+            client_fd, note = taken
             self.listener.accepts += 1
-            self._dial(tcp.socket_of(taken[0]), taken[1])
+            self._dial(tcp.socket_of(client_fd), note)
             self._worker.backlog_waiters.wake_one(self.listener.cookie)
         if self._dialing >= _MAX_DIALING:
             self._acceptor.stop()
@@ -98,12 +99,12 @@ class KernelListener:
         arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
 
         def finish() -> None:
-            connected = not (self._detached() or tcp.is_connecting(far) or tcp.has_failed(far))
+            connected = not (self._program_exited() or tcp.is_connecting(far) or tcp.has_failed(far))
             # If the listener was closed earlier, another process may own the port by now.
             if connected and layout.was_admitted(arrivals.get(caller)):
                 splice(worker, near, far)
                 return
-            if not self._detached():
+            if not self._program_exited():
                 arrivals.delete(caller)
             near.close()
             tcp.reset(far)

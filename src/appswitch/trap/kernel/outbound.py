@@ -1,7 +1,8 @@
 """Routes the connects that a program's BPF programs (*hooks*) could not complete, and redirected to the worker.
 
 A server on this host gets the accepted socket itself. For any other, the gateway process copies the data (`splice`).
-The program's connect() has already succeeded, so it sees a failure as a reset.
+The program's connect() has already succeeded, so it sees a failure as a reset. A `Reach` is the decision to connect to
+a service, and `rows` are its instances.
 """
 
 from __future__ import annotations
@@ -58,7 +59,8 @@ class FallbackPort:
         near = tcp.socket_of(fd)
         state = self._hooks.state(near)
         if state.path == layout.FALLBACK:
-            end = End(0, self._program.number, REMOTE, socket.AF_INET, False, state[2:4], state[:2])
+            local, peer = state[2:4], state[:2]  # each is (address, port)
+            end = End(0, self._program.number, REMOTE, socket.AF_INET, False, local, peer)
             _FallbackConnect(self._worker, self._program, end, near).start()
         else:
             tcp.reset(near)
@@ -86,9 +88,7 @@ class _FallbackConnect(DetachedConnect):
         if self.end.peer[1] == _DNS_PORT:
             self._connect_to_resolver()
         else:
-            detached_route.execute(
-                self, self._started_at, lambda reach, _port: self._connect_to_service(reach), self._dial_outside
-            )
+            detached_route.execute(self, self._started_at, self._connect_to_service, self._dial_outside)
 
     def _connect_to_resolver(self) -> None:
         try:
@@ -98,7 +98,7 @@ class _FallbackConnect(DetachedConnect):
             tcp.reset_on_close(self._near)
         self._near.close()
 
-    def _connect_to_service(self, reach: Reach) -> None:
+    def _connect_to_service(self, reach: Reach, _routed_port: int) -> None:
         worker, port = self.worker, self.end.peer[1]
         rows = worker.balancer.order(reach, self.program)
         worker.balancer.count(rows)
@@ -113,7 +113,9 @@ class _FallbackConnect(DetachedConnect):
             full_queue.put(worker, full[0], self._near.fileno(), self._note)
             self._delivered(reach, full[0])
         else:
-            self._refuse(flow_of(worker, self.program, *self.end.peer).refused())
+            worker.counters.add("refused")
+            worker.flows.add(flow_of(worker, self.program, *self.end.peer).refused(), self._started_at)
+            self.fail(errno.ECONNREFUSED)
 
     def _delivered(self, reach: Reach, row: Service) -> None:
         self.worker.counters.add("fallback")
@@ -144,8 +146,3 @@ class _FallbackConnect(DetachedConnect):
             stop = self.worker.wait(sock, select.EPOLLOUT, on_done, DESTINATION_TIMEOUT, on_done)
         else:
             finish(code)
-
-    def _refuse(self, flow: Flow) -> None:
-        self.worker.counters.add("refused")
-        self.worker.flows.add(flow, self._started_at)
-        self.fail(errno.ECONNREFUSED)

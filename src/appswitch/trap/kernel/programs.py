@@ -28,8 +28,8 @@ from appswitch.model.address import ANY, ANY4
 from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
 from appswitch.trap.calls import HANDLERS, listen
-from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
-from appswitch.trap.calls.nested import read_address
+from appswitch.trap.calls.bind import bind_ephemeral
+from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.inbound import KernelListener
@@ -91,10 +91,9 @@ class KernelCalls:
 
     def detach(self, program: TrappedProgram) -> None:
         if (hooks := self._hooks.pop(program.number, None)) is not None:
-            for server in [
-                candidate for candidate in self._servers.values() if candidate.listener.program == program.number
-            ]:
-                self._remove(server)
+            for server in list(self._servers.values()):
+                if server.listener.program == program.number:
+                    self._remove(server)
             self._ports.pop(program.number).close()
             for fd in hooks.fds:
                 os.close(fd)
@@ -114,8 +113,6 @@ class KernelCalls:
         self._worker.listeners.drop(server.listener)
         self._supervisor.forget(inbound.key_of(server.listener.cookie))
 
-    # The calls
-
     def _make_socket(self, _: Worker, program: TrappedProgram, call: Call) -> None:
         """Create a socket other than TCP in the program's private namespace."""
         if procfs.network_namespace(call.tid) not in (0, self._host):
@@ -123,10 +120,7 @@ class KernelCalls:
             return
         kind = as_int(call.a1)
         with other_namespace.of_socket(program.diag.fileno()):
-            try:
-                fd = libc.call("socket", as_int(call.a0), kind | socket.SOCK_CLOEXEC, as_int(call.a2))
-            except OSError as error:
-                raise Failure(error.errno or errno.EINVAL) from None
+            fd = call_libc("socket", as_int(call.a0), kind | socket.SOCK_CLOEXEC, as_int(call.a2))
         try:
             os.fchown(fd, program.identity.uid, -1)
             program.hand_over(call, fd, bool(kind & socket.SOCK_CLOEXEC))
@@ -139,13 +133,10 @@ class KernelCalls:
         self, on_host: _OnHost, otherwise: Handler, worker: Worker, program: TrappedProgram, call: Call
     ) -> None:
         """Run `on_host` for a TCP socket of the host's namespace, and `otherwise` for any other."""
-        sock = program.borrow(call, call.a0)
-        try:
+        with program.socket_of(call) as sock:
             if _is_tcp(sock) and is_in_switch_namespace(sock):
                 on_host(program, call, sock, self._hooks[program.number])
                 return
-        finally:
-            release(sock)
         otherwise(worker, program, call)
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
@@ -164,8 +155,8 @@ class KernelCalls:
     def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
             bind_ephemeral(self._worker, program, twin, raw)
-        elif code := raw_bind(twin.fileno(), raw):
-            raise Failure(code)
+        else:
+            call_libc("bind", twin.fileno(), raw, len(raw))
 
     def _waits_for_port(self, program: TrappedProgram, call: Call, port: int) -> bool:
         """Park the call, and return True, while the supervisor's copy of a closed listener's twin holds the port."""
@@ -213,13 +204,12 @@ class KernelCalls:
             row = listen.new_row(program, instance, twin, unix_listener, KERNEL_LISTENER)
             unix_listener.bind(row.listener)
             unix_listener.listen(backlog)
-            native = os.dup(twin.fileno())
-            listener = Listener(row.cookie, cookie_of(twin), row.program, twin.family, (address, port), row, native, -1)
+            listener = listen.new_listener(row, twin, twin.family)
             server = KernelListener(worker, hooks, listener, unix_listener, real_port, gate.id)
             self._serve(server)
             on_failure.callback(self._remove, server)
             self._supervisor.store(inbound.key_of(row.cookie), program.number, [unix_listener.fileno()])
-            listen.publish(worker, program, listener)
+            listen.publish(worker, listener)
             worker.listeners.changed(listener.row)
             on_failure.pop_all()
 

@@ -1,6 +1,6 @@
 """The tracer: one process for each program of the ptrace generator, which does the work of a seccomp listener.
 
 It makes no decisions. It reports the program's trapped calls to a worker, and applies that worker's answers. `process`
-has its loop, `stops` reads the threads' stops, and `open_calls` tracks the unanswered calls. `held_call` controls one
-stopped thread, and `injection` installs a descriptor in that thread.
+has its loop, and `stops` reads the threads' stops. `held_call` controls one stopped thread, and `injection` installs a
+descriptor in that thread.
 """

@@ -20,8 +20,11 @@ from appswitch.linux import arch, libc, ptrace, registers, signalfd
 from appswitch.linux.fd_passing import receive_with_fds
 from appswitch.trap.tracer import injection
 from appswitch.trap.tracer.held_call import HeldCall
-from appswitch.trap.tracer.open_calls import OpenCalls
 from appswitch.trap.tracer.stops import Stops
+import itertools
+import mmap
+
+from appswitch.trap.tracer.held_call import HeldCall
 
 # EXITKILL: a program without its tracer could attach one of its own, and let its calls through.
 _OPTIONS = (
@@ -39,6 +42,45 @@ _PARK_AFTER = 0.005
 _MAX_STOPS_PER_TURN = 64
 _PR_GET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP = 27, 4
 _WORD = (1 << 64) - 1
+
+
+class OpenCalls:
+    """The unanswered calls. A worker treats a call as pending while its id is in its slot of the shared memory."""
+
+    def __init__(self) -> None:
+        self.by_thread: dict[int, HeldCall] = {}
+        self.by_id: dict[int, HeldCall] = {}
+        self._slots = memoryview(mmap.mmap(-1, 8 * protocol.SLOTS)).cast("Q")
+        self._free: list[int] = []
+        self._serials = itertools.count(1)
+
+    def add(self, call: HeldCall) -> bool:
+        """Assign a call a new id. Returns False if no slot is free."""
+        slot = self._free.pop() if self._free else len(self.by_id)
+        if slot >= protocol.SLOTS:
+            return False
+        call.id = self._slots[slot] = next(self._serials) * protocol.SLOTS + slot
+        self.by_thread[call.tid] = self.by_id[call.id] = call
+        return True
+
+    def withdraw(self, call: HeldCall) -> None:
+        """Clear a call's slot, so that the worker sees it as gone."""
+        self._slots[call.id % protocol.SLOTS] = 0
+
+    def remove(self, call: HeldCall) -> None:
+        if self.by_id.pop(call.id, None) is not None:
+            del self.by_thread[call.tid]
+            self.withdraw(call)
+            self._free.append(call.id % protocol.SLOTS)
+
+    def share(self, file: int) -> None:
+        """Switch to a new worker's memory. All calls get new ids, which invalidates those of the previous worker."""
+        calls = list(self.by_id.values())
+        for call in calls:
+            self.remove(call)
+        self._slots = memoryview(mmap.mmap(file, 8 * protocol.SLOTS)).cast("Q")
+        for call in calls:
+            self.add(call)
 
 
 def seize(pid: int, uid: int) -> None:

@@ -1,4 +1,4 @@
-"""Formats trapped calls as strace(1) does. Pure: the caller passes the bytes that were read and written."""
+"""Formats trapped calls as strace(1) does. This module does no I/O: the caller passes the bytes read and written."""
 
 from __future__ import annotations
 
@@ -15,8 +15,7 @@ from appswitch.model.address import show
 from appswitch.trap.calls import ioctl
 from appswitch.trap.program import as_int
 
-NameLookup = Callable[[bytes], str | None]
-"""Returns the name of a virtual IP."""
+NameLookup = Callable[[bytes], str | None]  # returns the name of a virtual IP
 
 NAMES = {number: name for name, number in NUMBERS.items()}
 #: The calls whose second argument points to an address that the program supplies.
@@ -41,7 +40,6 @@ _OPTIONS = {
 _OPTIONS |= {(socket.SOL_SOCKET, value): name for value, name in ((3, "SO_TYPE"), (4, "SO_ERROR"), (57, "SO_COOKIE"))}
 _REQUESTS = {value: name for name, value in vars(ioctl).items() if name.startswith("SIOC")}
 _ACCEPT_FLAGS = {int(socket.SOCK_NONBLOCK): "SOCK_NONBLOCK", int(socket.SOCK_CLOEXEC): "SOCK_CLOEXEC"}
-_EPOLL_CLOEXEC = os.O_CLOEXEC
 _MAX_HEX_BYTES = 16
 
 
@@ -67,7 +65,7 @@ def call_text(call: Call, given: bytes, written: bytes, name_of: NameLookup) -> 
         request = call.a1 & 0xFFFFFFFF
         parts.append(_REQUESTS.get(request, f"{request:#x}"))
     elif name == "epoll_create1":
-        parts = ["EPOLL_CLOEXEC" if as_int(call.a0) == _EPOLL_CLOEXEC else parts[0]]
+        parts = ["EPOLL_CLOEXEC" if as_int(call.a0) == os.O_CLOEXEC else parts[0]]
     return f"{name}({', '.join(parts)})"
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import datetime
 import errno
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 
 from appswitch.linux import procmem, sockaddr
@@ -24,6 +25,8 @@ from appswitch.trap.worker import Worker
 #: Seconds between checks for interrupted calls, which the kernel does not report.
 _CHECK_INTERVAL = 1.0
 _MAX_VALUE_SIZE = 64
+#: How many of the worker's newest socket records (`End`) are searched for a connection's server.
+_MAX_ENDS_SEARCHED = 64
 _DNS_PORT = 53
 _REFUSALS = {errno.ECONNREFUSED: "nothing listens there", errno.EHOSTUNREACH: "no program has this virtual IP"}
 #: Errors of connect() that do not come from the routing decision.
@@ -50,6 +53,8 @@ class _OpenCall:
 
 
 class TracingGenerator:
+    """A `Generator` that passes everything on to the program's own, and writes a line for each call to `sink`."""
+
     def __init__(self, program: TrappedProgram, worker: Worker, sink: Sink) -> None:
         self._program = program
         self._inner = inner = program.generator
@@ -172,25 +177,15 @@ class TracingGenerator:
 
     def _is_nested(self, call: Call) -> bool:
         try:
-            sock = self._program.borrow(call, call.a0)
+            with self._program.socket_of(call) as sock:
+                return is_nested(sock)
         except (Failure, OSError):
-            return False
-        try:
-            return is_nested(sock)
-        except OSError:
-            return False  # it is not a socket
-        finally:
-            release(sock)
+            return False  # it is closed, or not a socket
 
     def _describe_connection(self, call: Call, address: tuple[bytes, int]) -> str:
         """Describe the transport and the peer, or return "" if the switch did not make this connection."""
-        try:
-            sock = self._program.borrow(call, call.a0)
-        except (Failure, OSError):
-            return ""
-        try:
-            end = self._worker.ends.get(cookie_of(sock))
-            if end is None:
+        with suppress(Failure, OSError), self._program.socket_of(call) as sock:
+            if (end := self._worker.ends.get(cookie_of(sock))) is None:
                 return ""
             kind = KINDS[end.kind]
             if end.kind == REMOTE:
@@ -199,19 +194,14 @@ class TracingGenerator:
                 except OSError:
                     return kind
                 return f"{kind} to {self._label(*address)} at {f'[{host}]' if ':' in host else host}:{port}"
-            name = self._name(address[0])
-            number = end.to or self._instance_by_other_end(end)
-            if not number:
-                return f"{kind} to {self._label(*address)}"
-            return f"{kind} to {name or show(*address)}/{number}"
-        except OSError:
-            return ""
-        finally:
-            release(sock)
+            if server := end.to or self._accepting_program(end):
+                return f"{kind} to {self._name(address[0]) or show(*address)}/{server}"
+            return f"{kind} to {self._label(*address)}"
+        return ""
 
-    def _instance_by_other_end(self, end: End) -> int:
+    def _accepting_program(self, end: End) -> int:
         """Return the number of the program that accepted this connection, or 0 if none of this worker's has yet."""
-        for other in self._worker.ends.latest(_MAX_VALUE_SIZE):
+        for other in self._worker.ends.latest(_MAX_ENDS_SEARCHED):
             if other.server and other.peer == end.local and other.local == end.peer:
                 return other.program
         return 0

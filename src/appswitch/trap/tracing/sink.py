@@ -20,7 +20,7 @@ class Sink:
     def __init__(self, fd: int) -> None:
         self.lost = 0
         self._unwritten = b""
-        self._write, self._close = _writer(fd)
+        self._write, self.close = _writer(fd)
 
     def write(self, line: str) -> None:
         notice = f"... {self.lost} lines lost\n" if self.lost else ""
@@ -31,17 +31,14 @@ class Sink:
 
     def _send(self, data: bytes) -> bool:
         """Return False if none of `data` could be written. The rest of a partial write is sent first the next time."""
+        whole = self._unwritten + data
         try:
-            written = self._write(self._unwritten + data)
+            written = self._write(whole)
         except OSError:
             return False  # it is full, or the reader has gone
-        whole = self._unwritten + data
         taken = written > len(self._unwritten) or not self._unwritten
         self._unwritten = whole[written:] if taken else self._unwritten[written:]
         return taken
-
-    def close(self) -> None:
-        self._close()
 
 
 def check(fd: int, uid: int) -> int:
