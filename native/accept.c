@@ -98,7 +98,7 @@ static void wake_backlog_waiters(Object listener)
 }
 
 /* Return whether accept() cannot block for more than a tick. Another worker may empty the queue before we do. */
-static bool can_dequeue(int sock) { return IS(core.worker, alone) || is_untimed(sock); }
+static bool can_dequeue(int sock) { return IS(core.worker, is_only_worker) || is_untimed(sock); }
 
 /* Answer accept() from the queue. Return false if there was no valid connection at its head. */
 static bool accept_from_queue(const struct call *call, Object listener, int sock)

@@ -25,7 +25,7 @@ void accept_arrival(Object arrivals, Object listener)
     union address from;
     int sock = -1;
     if (IS(listener, admitted) && !memory_is_short())
-        sock = accept4((int)GET_INT(listener, real), &from.any, &(socklen_t){sizeof from}, SOCK_CLOEXEC);
+        sock = accept4((int)GET_INT(listener, real_port_fd), &from.any, &(socklen_t){sizeof from}, SOCK_CLOEXEC);
     if (sock < 0) {
         METHOD(arrivals, take, core.worker, listener);
         return;

@@ -9,9 +9,9 @@
 
 /* clang-format off */
 #define LAYOUT(CLASS, CREATED, X, AT) \
-    CLASS(Worker) X(accepted) X(alone) X(background) X(backlog_waiters) X(balancer) X(buffers) X(connecting) \
+    CLASS(Worker) X(accepted) X(background) X(backlog_waiters) X(balancer) X(buffers) X(connecting) \
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
-        X(last_reference) X(listeners) \
+        X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
         X(report) \
@@ -37,7 +37,7 @@
         X(slot) X(to) \
     CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) \
-        X(inherited) X(number) X(options) X(real) X(row) X(waiting) X(windows) \
+        X(inherited) X(number) X(options) X(real_port_fd) X(row) X(waiting) X(windows) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_reserved_slots) X(_slots) X(by_thread) \

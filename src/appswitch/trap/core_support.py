@@ -9,13 +9,15 @@ the record of a connected socket, and a `Note` has a connection's virtual addres
 from __future__ import annotations
 
 import _socket
+import dis
 import fcntl
 import hashlib
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from functools import lru_cache
 from socket import AF_INET6, SO_RCVBUF, SOL_SOCKET
+from types import FunctionType, ModuleType
 
 import lmdb
 
@@ -43,22 +45,18 @@ from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.calls import accept, connect, listen, waiting
-from appswitch.trap.decisions import Decisions
+from appswitch.trap.decisions import Decisions, ProgramBalancer, Rotation
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
-from appswitch.trap.program import TrappedProgram, as_int, read_options
-from appswitch.trap.decisions import ProgramBalancer, Rotation
 from appswitch.trap.port_range import SourcePorts
+from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.transports import dups, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
-import dis
-from collections.abc import Iterator
-from types import FunctionType, ModuleType
 
 Call = seccomp.Call
 End = ends.End

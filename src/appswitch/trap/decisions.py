@@ -5,25 +5,20 @@ A `Reach` is the decision to connect to a service. The worker's C extension (nat
 
 from __future__ import annotations
 
-from typing import Final
-
-from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.results import Decision
-from appswitch.model.routing.route import Caller
-from appswitch.table.routes import Dependencies, Routes
-from appswitch.table.store import Table
-from appswitch.trap.program import TrappedProgram
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from appswitch.model.address import is_loopback
 from appswitch.model.health import COMMAND
 from appswitch.model.routing import balance
-from appswitch.model.routing.results import Reach
+from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing.results import Decision, Reach
+from appswitch.model.routing.route import Caller
 from appswitch.model.service import Service
-from appswitch.peer.balancer import Balancer
+from appswitch.peer.balancer import Balancer, OpenConnections
 from appswitch.peer.hosts import Hosts
-from appswitch.peer.balancer import OpenConnections
+from appswitch.table.routes import Dependencies, Routes
+from appswitch.table.store import Table
 from appswitch.trap.program import TrappedProgram
 
 _MAX_DECISIONS = 10_000

@@ -16,7 +16,6 @@ from appswitch.table.store import Table
 from appswitch.trap import engine_network
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.program import TrappedProgram
-from collections.abc import Mapping
 
 #: A program with fewer new ends than this since its last listing waits for its turn.
 MIN_NEW_ENDS = 64

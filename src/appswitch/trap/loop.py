@@ -39,8 +39,8 @@ from appswitch.trap.generators.ptrace import PtraceGenerator
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.health.monitor import HealthMonitor
 from appswitch.trap.idle import IdleReport
-from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
 from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator

@@ -18,9 +18,6 @@ from appswitch.linux import libc
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import IP_LOCAL_PORT_RANGE
 from appswitch.linux.view import View
-import random
-from collections.abc import Iterator
-from itertools import chain, repeat
 
 #: An open file shows the range of the namespace in which it was opened.
 _RANGE_FILE = "/proc/sys/net/ipv4/ip_local_port_range"

@@ -14,7 +14,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from socket import SOL_SOCKET, socket
 
-from appswitch.linux import pidfd, procfs, procmem, program_cgroup, sock_diag
+from appswitch.linux import pidfd, procfs, procmem, program_cgroup
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE

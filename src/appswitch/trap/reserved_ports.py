@@ -4,9 +4,9 @@ A listener's native socket is the TCP socket that the program bound. The supervi
 """
 
 from __future__ import annotations
+
 from collections.abc import Callable
 from typing import NamedTuple
-from collections.abc import Callable
 
 from appswitch.linux.seccomp import Call
 from appswitch.peer.listening import PersistentWindows
@@ -39,7 +39,7 @@ class ReservedPorts:
         """Give the supervisor the native socket; in a cluster also the port for other hosts, and its replay state."""
         fds, windows = [listener.native], listener.windows
         if isinstance(windows, PersistentWindows):
-            fds += [listener.real, windows.fd]
+            fds += [listener.real_port_fd, windows.fd]
         self._supervisor.store(key_of(listener.cookie), listener.program, fds)
         if isinstance(windows, PersistentWindows):
             windows.close_fd()

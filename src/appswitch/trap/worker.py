@@ -39,7 +39,7 @@ from appswitch.table.store import Table
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
 from appswitch.trap.compiled_maps import CompiledMaps
-from appswitch.trap.decisions import Decisions
+from appswitch.trap.decisions import Decisions, ProgramBalancer
 from appswitch.trap.events import Events
 from appswitch.trap.handshakes import Handshake, Handshakes
 from appswitch.trap.listeners import Listeners
@@ -48,12 +48,11 @@ from appswitch.trap.memory import MemoryReclaimer
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
+from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
-from appswitch.trap.decisions import ProgramBalancer
 from appswitch.trap.relay_client import RelayClient
 from appswitch.trap.remote_connect import RemoteConnects
 from appswitch.trap.sockets import Listener
-from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.waiting_calls import PendingBinds, PendingCalls

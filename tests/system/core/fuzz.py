@@ -110,7 +110,7 @@ def play_headers(bench, rng):
             sock.sendall(data)
             sock.shutdown(socket.SHUT_WR)
             ready = select.poll()
-            ready.register(listener.real, select.POLLIN)
+            ready.register(listener.real_port_fd, select.POLLIN)
             assert ready.poll(1000 * DEADLINE)
             bench.core.arrive(arrivals, worker, listener)
             while arrivals.headers.waiting:

@@ -36,9 +36,9 @@ from appswitch.table import counters
 from appswitch.table.store import Table
 from appswitch.trap.calls import HANDLERS
 from appswitch.trap.generators.seccomp import SeccompGenerator
+from appswitch.trap.loop import ListenerReactions
 from appswitch.trap.options import DENY, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.loop import ListenerReactions
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Worker
 from support.program import DEADLINE

@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import _socket
 import errno
-import fcntl
 import json
 import os
 import random
@@ -18,7 +17,7 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
+from socket import AF_INET, AF_INET6, AF_UNIX, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.linux import sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
@@ -33,7 +32,7 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import state_of
 from appswitch.table.ends import REMOTE, TCP, UNIX, End
-from appswitch.trap import listener_options, memory, options
+from appswitch.trap import memory, options
 from appswitch.trap.calls import detached_route, unknown_port, waiting
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window

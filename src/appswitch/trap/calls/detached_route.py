@@ -7,29 +7,25 @@ decision to connect to a service, and an `End` is the worker's record of a socke
 
 from __future__ import annotations
 
-import errno
-from collections.abc import Callable
-from functools import partial
-
-from appswitch.model.flow import NO_LISTENER, Flow
-from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse, found_service
-from appswitch.trap.calls import unknown_port
-from appswitch.trap.transports.attempt import flow_of
-from appswitch.trap.transports.background import DetachedConnect
-from appswitch.trap.transports.gateway import GatewayConnect
 import _socket
-from collections.abc import Mapping
+import errno
+from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
+from functools import partial
 
 from appswitch.linux import clock, namespace, placeholder, sock_diag
 from appswitch.model.address import pack
-from appswitch.model.routing.results import Reach
+from appswitch.model.flow import NO_LISTENER, Flow
+from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse, found_service
 from appswitch.table.ends import REMOTE, End
+from appswitch.trap.calls import unknown_port
 from appswitch.trap.program import TrappedProgram, read_options
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import remote
-from appswitch.trap.transports.background import BackgroundConnect
+from appswitch.trap.transports.attempt import flow_of
+from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
+from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 
 #: Which options were set is not stored, so the next worker copies those that programs commonly set.

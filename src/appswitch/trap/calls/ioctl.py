@@ -13,7 +13,6 @@ import struct
 
 from appswitch.linux import capabilities
 from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
@@ -24,8 +23,18 @@ SIOCGIFMTU, SIOCGIFHWADDR, SIOCGIFINDEX, SIOCGIFTXQLEN, SIOCGIFMAP = 0x8921, 0x8
 SIOCOUTQNSD = 0x894B
 #: The requests that only fill in a struct ifreq.
 _QUERIES = {
-    *(SIOCGIFNAME, SIOCGIFINDEX, SIOCGIFFLAGS, SIOCGIFMETRIC, SIOCGIFMTU, SIOCGIFTXQLEN, SIOCGIFMAP),  # the device
-    *(SIOCGIFADDR, SIOCGIFDSTADDR, SIOCGIFBRDADDR, SIOCGIFNETMASK, SIOCGIFHWADDR),  # its addresses
+    SIOCGIFNAME,
+    SIOCGIFFLAGS,
+    SIOCGIFADDR,
+    SIOCGIFDSTADDR,
+    SIOCGIFBRDADDR,
+    SIOCGIFNETMASK,
+    SIOCGIFMETRIC,
+    SIOCGIFMTU,
+    SIOCGIFHWADDR,
+    SIOCGIFINDEX,
+    SIOCGIFTXQLEN,
+    SIOCGIFMAP,
 }
 #: SIOCSIFFLAGS, ADDR, DSTADDR, BRDADDR, NETMASK, METRIC, MTU, NAME, HWADDR, TXQLEN: they take a plain struct ifreq.
 _SETTINGS = {0x8914, 0x8916, 0x8918, 0x891A, 0x891C, 0x891E, 0x8922, 0x8923, 0x8924, 0x8943}

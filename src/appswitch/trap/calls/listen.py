@@ -29,7 +29,7 @@ from appswitch.trap.calls.bind import bind_ephemeral
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.options import TCP
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
-from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener
+from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
 #: With this inherited option, close() resets accepted connections. Only TCP can do that.

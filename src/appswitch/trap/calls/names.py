@@ -7,25 +7,19 @@ A record can be lost, for example if a worker died while the disk was full. The 
 from __future__ import annotations
 
 import errno
-
-from appswitch.linux import sockaddr
-from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release
-from appswitch.peer.tcp import is_connecting
-from appswitch.table.ends import UNIX
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
-from appswitch.trap.worker import Worker
 import socket
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
+from appswitch.linux import sockaddr
+from appswitch.linux.seccomp import Call
+from appswitch.linux.view import release
 from appswitch.model.address import is_loopback, is_v4, pack
 from appswitch.peer.handoff import Peers
+from appswitch.peer.tcp import is_connecting
 from appswitch.table.ends import TCP, UNIX, End
 from appswitch.trap.namespaces import NestedNamespace, is_of_host
-from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
 from appswitch.trap.worker import Worker
-
-
 
 
 def getsockname(worker: Worker, program: TrappedProgram, call: Call) -> None:

@@ -15,7 +15,6 @@ from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_
 from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_RCVBUFFORCE, SO_SNDBUFFORCE
-from appswitch.linux.view import release
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as

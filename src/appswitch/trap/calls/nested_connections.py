@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import ctypes
 import errno
 import fcntl
 import os
@@ -15,7 +14,7 @@ from socket import IPPROTO_TCP, SOL_SOCKET
 from typing import NamedTuple
 
 from appswitch.launch.filter import MSG_FASTOPEN
-from appswitch.linux import libc, pidfd, sockaddr
+from appswitch.linux import libc, pidfd
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL
 from appswitch.peer import handoff

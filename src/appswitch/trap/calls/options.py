@@ -20,7 +20,6 @@ from appswitch.linux.view import release
 from appswitch.peer import handoff
 from appswitch.table.ends import HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap import listener_options
-from appswitch.trap.calls import waiting
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank

@@ -62,7 +62,7 @@ def wait(connect: DetachedConnect, until: float, flow: Flow, started_at: int, on
 
     def on_answer(listens: bool) -> None:
         if not listens:
-            waiters.reset_port_deadline(destination, port)  # the hosts answered, so the next connect may query them again
+            waiters.reset_port_deadline(destination, port)  # so that the next connect may query the hosts again
             refuse()
         elif waiting:
             waiters.extend_port_deadline(destination, port, time.monotonic() + ROW_TIMEOUT)

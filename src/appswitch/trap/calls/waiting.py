@@ -6,7 +6,6 @@ import errno
 import time
 from socket import SO_SNDTIMEO
 
-from appswitch.linux.seccomp import Call
 from appswitch.model.address import is_v4
 from appswitch.model.containers.sandbox import direct_source
 from appswitch.model.routing.resolve import vip_and_destination

@@ -5,19 +5,16 @@ A `Mark` is a state with its reason. The service table stores one for each progr
 
 from __future__ import annotations
 
-from appswitch.model.service import TCP
-from appswitch.model.states import DRAIN
-from appswitch.table.changes import Watcher
-from appswitch.trap.health.queues import QueueSampler
-from appswitch.trap.program import TrappedProgram
-from appswitch.trap.worker import Worker
 import logging
 import os
 import time
 
 from appswitch.model.health import COMMAND, Check, HealthState
+from appswitch.model.service import TCP
 from appswitch.model.states import CHECK, DRAIN, STARTING, STOPPING, UNHEALTHY, UP, Mark
+from appswitch.table.changes import Watcher
 from appswitch.trap.health.probes import CommandProbe, ConnectionProbe
+from appswitch.trap.health.queues import QueueSampler
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 

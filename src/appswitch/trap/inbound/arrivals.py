@@ -65,11 +65,11 @@ class Arrivals:
             self.admit(worker, listener, socket_of(fd), address[:2])
 
         on_ready = partial(self.on_ready, worker, listener)
-        return Acceptor(worker.events, listener.real, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
+        return Acceptor(worker.events, listener.real_port_fd, on_accept, worker.handle_fd_shortage, on_ready=on_ready)
 
     def take(self, worker: Worker, listener: Listener) -> None:
         """Admit the connections that wait at a listener's real port, and at its previous one if that is still open."""
-        for acceptor in (listener.former, listener.acceptor):
+        for acceptor in (listener.previous_acceptor, listener.acceptor):
             if acceptor is not None:
                 acceptor.accept_pending()
 

@@ -265,7 +265,7 @@ def _is_reserved(worker: Worker, published: PublishedPort) -> bool:
     """Return whether a running program of any worker still publishes the port."""
     if not published.programs.isdisjoint(worker.programs):
         return True
-    return not worker.alone and any(
+    return not worker.is_only_worker and any(
         record["worker"] != worker.settings.index
         and pack(record["vip"]) == published.vip
         and _publishes(worker, number, published)

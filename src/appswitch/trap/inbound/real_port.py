@@ -44,7 +44,7 @@ class RealPorts:
         if self._needs_port(listener.row) and (opened := listen(self.hosts.node, listener.family)) is not None:
             real, address = opened
             listener.row = replace(listener.row, real=(address, real.getsockname()[1]))
-            listener.real = real.detach()
+            listener.real_port_fd = real.detach()
             self._watch(listener)
             self._begin_epoch(listener)
 
@@ -63,7 +63,7 @@ class RealPorts:
     def inherit(self, listener: Listener, stored: list[int]) -> None:
         """Take over the socket and the replay windows that the previous worker had in a cluster."""
         if stored:
-            listener.real, memory = stored
+            listener.real_port_fd, memory = stored
             listener.windows = PersistentWindows(memory)
 
     def resume(self, listener: Listener) -> None:
@@ -82,7 +82,7 @@ class RealPorts:
     def _is_current(self, listener: Listener) -> bool:
         """Return whether the real port matches this host's current address and port range."""
         node = self.hosts.node
-        host, port = view(listener.real).getsockname()[:2]
+        host, port = view(listener.real_port_fd).getsockname()[:2]
         low, high = node.port_range or (port, port)
         return (
             bool(node.host)
@@ -101,9 +101,9 @@ class RealPorts:
         Closing the port would reset the connections that are queued or in their handshake. Binding it to a device that
         does not exist keeps those, while the kernel answers each new SYN with a reset.
         """
-        if listener.real < 0:
+        if listener.real_port_fd < 0:
             return
-        sock = view(listener.real)
+        sock = view(listener.real_port_fd)
         device = sock.getsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX)
         if refusing and not device:  # a link-local address needs its current device
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
@@ -113,38 +113,41 @@ class RealPorts:
             except PermissionError:  # unbinding needs CAP_NET_RAW
                 self.reopen(listener)
 
-    def _close_former(self, listener: Listener) -> None:
-        if listener.former is not None:
-            listener.former.stop()
-            close(listener.former.fd)
-            listener.former = None
+    def _close_previous(self, listener: Listener) -> None:
+        if listener.previous_acceptor is not None:
+            listener.previous_acceptor.stop()
+            close(listener.previous_acceptor.fd)
+            listener.previous_acceptor = None
 
     def _move_into_tunnel(self, listener: Listener) -> bool:
-        """Move to a port in the cluster's WireGuard tunnel, if possible. The old port (`former`) accepts a while."""
+        """Move to a port in the cluster's WireGuard tunnel, if possible. The old port accepts for a while."""
         node, row, windows = self.hosts.node, listener.row, listener.windows
-        if not (isinstance(windows, PersistentWindows) and listener.real >= 0 and enters_tunnel(node, row.real[0])):
+        if not (
+            isinstance(windows, PersistentWindows) and listener.real_port_fd >= 0 and enters_tunnel(node, row.real[0])
+        ):
             return False
         if (opened := listen(node, listener.family)) is None:
             return False
         real, address = opened
         listener.windows = windows.copy()
         windows.close_fd()
-        listener.former = listener.acceptor or self.new_acceptor(listener)  # an inherited port has no acceptor yet
-        listener.former.start()
+        # an inherited port has no acceptor yet
+        listener.previous_acceptor = listener.acceptor or self.new_acceptor(listener)
+        listener.previous_acceptor.start()
         listener.row = replace(row, real=(address, real.getsockname()[1]), version=row.version + 1)
-        listener.real = real.detach()
+        listener.real_port_fd = real.detach()
         self._watch(listener)
-        self.events.call_later(TUNNEL_OVERLAP, lambda: self._close_former(listener))
+        self.events.call_later(TUNNEL_OVERLAP, lambda: self._close_previous(listener))
         return True
 
     def close(self, listener: Listener) -> None:
-        self._close_former(listener)
+        self._close_previous(listener)
         if listener.acceptor is not None:
             listener.acceptor.stop()
             listener.acceptor = None
-        if listener.real >= 0:
-            close(listener.real)
-            listener.real = -1
+        if listener.real_port_fd >= 0:
+            close(listener.real_port_fd)
+            listener.real_port_fd = -1
         _forget_windows(listener)
 
     def reopen(self, listener: Listener) -> None:

@@ -19,11 +19,10 @@ from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SO_R
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks, new_id
 from appswitch.kernel.layout import Gate, SocketState
-from appswitch.linux import libc, other_namespace, procfs, sockaddr
+from appswitch.linux import other_namespace, procfs, sockaddr
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.linux.view import release
 from appswitch.model.address import ANY, ANY4
 from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
@@ -35,8 +34,7 @@ from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.namespaces import is_in_switch_namespace
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
-from appswitch.trap.sockets import Listener
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 

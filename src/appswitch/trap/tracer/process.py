@@ -6,6 +6,8 @@ It lives as long as the program. To *park* a call is to let its stopped thread s
 from __future__ import annotations
 
 import errno
+import itertools
+import mmap
 import os
 import select
 import signal
@@ -21,10 +23,6 @@ from appswitch.linux.fd_passing import receive_with_fds
 from appswitch.trap.tracer import injection
 from appswitch.trap.tracer.held_call import HeldCall
 from appswitch.trap.tracer.stops import Stops
-import itertools
-import mmap
-
-from appswitch.trap.tracer.held_call import HeldCall
 
 # EXITKILL: a program without its tracer could attach one of its own, and let its calls through.
 _OPTIONS = (

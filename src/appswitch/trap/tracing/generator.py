@@ -10,7 +10,7 @@ from dataclasses import dataclass
 
 from appswitch.linux import procmem, sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release, view
+from appswitch.linux.view import view
 from appswitch.model.address import show
 from appswitch.model.identity import vip_behind
 from appswitch.model.routing.results import Deny, Reach, Refuse

@@ -54,7 +54,7 @@ _MAPPED_LOOPBACK = pack(MAPPED_LOOPBACK)
 class Attempt:
     """One connect() call. It owns `sock`, our copy of the caller's descriptor `number`, until its `with` block ends.
 
-    `examine` fills in the socket's details, `describe` its `flags`, and `find_registrations` its epolls (`registered`).
+    `examine` fills in the socket's details, and `find_registrations` its epolls (`registered`).
     """
 
     reach: Reach  # the routing decision, if it leads to a service
@@ -117,7 +117,7 @@ class Attempt:
     def is_native(self) -> bool:
         return self.previous_end is None or self.previous_end.kind == TCP
 
-    def describe(self) -> int:
+    def open_flags(self) -> int:
         """Return the flags of the caller's descriptor, including O_NONBLOCK and O_CLOEXEC."""
         if self.flags < 0:
             self._description = self.program.description(self.call, self.number)
@@ -149,7 +149,7 @@ class Attempt:
         """Copy the caller's socket options and O_NONBLOCK to the replacement. Returns whether it is non-blocking."""
         for name, value in self.options_to_copy():
             new.setsockopt(SOL_SOCKET, name, value)
-        if self.describe() & os.O_NONBLOCK:
+        if self.open_flags() & os.O_NONBLOCK:
             fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
             return True
         return False
@@ -228,7 +228,7 @@ class Attempt:
 
     def _replace_descriptors(self, ours: _socket.socket) -> bool:
         try:
-            self.program.replace(self.call, ours.fileno(), self.number, bool(self.describe() & os.O_CLOEXEC))
+            self.program.replace(self.call, ours.fileno(), self.number, bool(self.open_flags() & os.O_CLOEXEC))
         except OSError as error:
             if self.is_native and error.errno in (errno.ENOENT, errno.ESRCH):
                 return False
@@ -251,7 +251,7 @@ class Attempt:
         if not self.is_native:
             program.exchange(call, self.number, self.sock.fileno(), ours)
             return
-        program.replace(call, ours, self.number, bool(self.describe() & os.O_CLOEXEC))
+        program.replace(call, ours, self.number, bool(self.open_flags() & os.O_CLOEXEC))
         program.epolls.move(call, self.number, self.sock.fileno(), ours)
         if not self._close_last():
             dups.exchange(program, call, self._description, ours)

@@ -110,7 +110,7 @@ class BackgroundConnect(DetachedConnect):
         """Install a placeholder in the caller of connect(), and answer EINPROGRESS or park the call."""
         deadline = deadline_of(attempt.sock, socket.SO_SNDTIMEO)
         self = cls.install(attempt, note)
-        if attempt.describe() & os.O_NONBLOCK:
+        if attempt.open_flags() & os.O_NONBLOCK:
             attempt.program.fail(attempt.call, errno.EINPROGRESS)
         else:
             self._park(attempt.program, attempt.call, deadline)

@@ -36,7 +36,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
     If it must stay TCP, a non-blocking connect() succeeds while its connection waits; `retry` restarts a blocking one.
     """
     worker = attempt.worker
-    nonblocking = bool(attempt.describe() & os.O_NONBLOCK)
+    nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
     if unix.is_possible(attempt, row.transport):
         ours, theirs = _connecting_pair()
         try:
