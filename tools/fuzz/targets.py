@@ -27,7 +27,8 @@ from appswitch.gossip.digest import VersionedItem
 from appswitch.gossip.effect import Stream
 from appswitch.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
 from appswitch.gossip.member import MemberState
-from appswitch.gossip.refused import COUNTERS, Rejected
+from appswitch.gossip.refused import Rejected
+from appswitch.table.counters import DESCRIPTIONS
 from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.settings import GossipLimits, NodeSettings
 from appswitch.header import connection, proxy2
@@ -61,7 +62,7 @@ def _target(function: Target) -> Target:
 
 
 def _assert_has_counter(refused: Rejected) -> None:
-    assert "gossip_" + refused.reason in COUNTERS
+    assert "gossip_" + refused.reason in DESCRIPTIONS
 
 
 @_target
@@ -212,7 +213,7 @@ def gossip_member(data: bytes) -> None:
     counts: dict[str, int] = {}
 
     def count(name: str, n: int) -> None:
-        assert name in COUNTERS
+        assert name in DESCRIPTIONS
         counts[name] = counts.get(name, 0) + n
 
     limits = GossipLimits(members=8, queue=16, relays=4)
@@ -436,7 +437,7 @@ def seeds(name: str) -> list[bytes]:
             for octets in (
                 push_pull,
                 messages[0],
-                wire.encode_stream_user(b"hello"),
+                bytes([wire.Kind.USER]) + _packed({"UserMsgLen": 5}) + b"hello",
                 wire.encode(wire.SyncData(b"said")),
             )
         ],

@@ -9,6 +9,7 @@ router's starts. *Owners* are the policy's reservations of names and addresses (
 from __future__ import annotations
 
 import logging
+from collections import defaultdict
 from collections.abc import Callable, Container, Iterable, Mapping
 from contextlib import suppress
 from itertools import islice
@@ -18,7 +19,7 @@ from appswitch.cluster import ownership, rows
 from appswitch.cluster.replica import Effects, Replica, first_epoch
 from appswitch.cluster.ring import Ring
 from appswitch.model import capabilities
-from appswitch.model.address import MAPPED, unpack
+from appswitch.model.address import is_link_local, unpack
 from appswitch.model.identity import Claim
 from appswitch.model.service import Service
 from appswitch.table import codec, gateways, poke
@@ -28,7 +29,6 @@ from appswitch.table.store import BATCH_SIZE, Table
 
 log = logging.getLogger("appswitch.router")
 
-_LINK_LOCAL = MAPPED + b"\xa9\xfe"
 _VIP_SIZE = 16
 _USERS_PREFIX = rows.record_key((USERS, ""))
 
@@ -67,13 +67,14 @@ class Mirror:
         self.programs: dict[str, int] = {}
         #: The key ring that each host has reported, including this one. It is kept after a host is gone.
         self.rings: dict[str, Ring] = {}
-        self._pending: dict[str, dict[bytes, bytes | None]] = {}
+        #: The rows to write, by host and key. None deletes a row.
+        self._pending: defaultdict[str, dict[bytes, bytes | None]] = defaultdict(dict)
         # Hosts whose rows in the table were written by a previous router process.
         self._inherited = table.hosts()
         #: The keys of rows that did not fit into the table, by host.
         self._unwritten: dict[str, set[bytes]] = {}
-        self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}
-        self._only_kinds: Container[str] | None = None
+        self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}  # cached, with the rows' version
+        self._only_kinds: Container[str] | None = None  # set by `restrict`
         self._check = ownership.RowCheck(table.policy.owners(), table.policy.claimant)
 
     def restrict(self, kinds: Container[str]) -> None:
@@ -84,7 +85,7 @@ class Mirror:
         """Exchange everything again, and queue the rows of these hosts for `write`."""
         self._only_kinds = None
         for host in hosts:
-            self._pending.setdefault(host, {}).update(self.replica.rows(host))
+            self._pending[host].update(self.replica.rows(host))
 
     def _is_exchanged(self, key: bytes) -> bool:
         """Return whether a row is exchanged under the current restriction."""
@@ -116,7 +117,7 @@ class Mirror:
             if len(key) == codec.KEY_SIZE and codec.host_of_key(key) == codec.OWN_HOST_ID:
                 row = self._table.service(key)
                 value = rows.service_value(row) if row is not None and rows.is_published(row) else None
-                changes[_replica_key(key)] = value
+                changes[rows.key_from_table(key)] = value
             elif key == poke.RECORDS:
                 changes |= dict.fromkeys(filter(rows.record_name, self.replica.rows(self.me))) | self._records("")
             elif len(key) == _VIP_SIZE:
@@ -126,9 +127,8 @@ class Mirror:
         return self._change({k: v for k, v in changes.items() if v is not None or k in published_rows})
 
     def _change(self, changes: Mapping[bytes, bytes | None]) -> list[bytes]:
-        return self._apply_effects(
-            self.replica.change({key: value for key, value in changes.items() if self._is_exchanged(key)})
-        )
+        exchanged = {key: value for key, value in changes.items() if self._is_exchanged(key)}
+        return self._apply_effects(self.replica.change(exchanged))
 
     def set_ring(self, ring: Ring) -> list[bytes]:
         self.rings[self.me] = ring
@@ -172,7 +172,7 @@ class Mirror:
         version, last_rows = self.replica.version(host), self.replica.last_rows(host)
         if not last_rows:
             return LastSeen(None, standby=False)
-        if self._last_seen.get(host, (None,))[0] != version:
+        if host not in self._last_seen or self._last_seen[host][0] != version:
             names = set()
             for key in filter(rows.vip_of_claims, last_rows):
                 with suppress(rows.MalformedRow):
@@ -197,7 +197,7 @@ class Mirror:
     def _apply_effects(self, effects: Effects) -> list[bytes]:
         """Queue the replica's row changes for `write`, save a new epoch, and return the broadcasts."""
         for host, changes in effects.rows.items():
-            self._pending.setdefault(host, {}).update(changes)
+            self._pending[host].update(changes)
         for host in [host for host in self._inherited if self.replica.known(host)]:
             self._replace_inherited(host)
         if self.replica.epoch != self._epoch:
@@ -209,10 +209,10 @@ class Mirror:
         """Queue the changes that replace a previous router's rows of this host with the replica's."""
         self._inherited.discard(host)
         replica_rows = self.replica.rows(host)
-        in_table = {_replica_key(key) for key in self._table.host_keys(host)}
+        in_table = {rows.key_from_table(key) for key in self._table.host_keys(host)}
         in_table |= {rows.claims_key(vip) for vip in self._table.vips_of_host(host)}
         in_table |= {rows.INFO, *self._records(host)}
-        self._pending.setdefault(host, {}).update(dict.fromkeys(in_table - replica_rows.keys()) | replica_rows)
+        self._pending[host].update(dict.fromkeys(in_table - replica_rows.keys()) | replica_rows)
 
     @property
     def is_written(self) -> bool:
@@ -224,7 +224,7 @@ class Mirror:
         unwritten, self._unwritten = self._unwritten, {}
         for host, keys in unwritten.items():
             replica_rows = self.replica.rows(host)
-            self._pending.setdefault(host, {}).update({key: replica_rows.get(key) for key in keys})
+            self._pending[host].update({key: replica_rows.get(key) for key in keys})
 
     def follow_owners(self) -> bool:
         """Queue the rows whose verdict a change of the owners may alter. Returns whether there is anything to write."""
@@ -237,7 +237,7 @@ class Mirror:
 
     def _queue(self, host: str, changes: Mapping[bytes, bytes]) -> None:
         if changes:
-            self._pending.setdefault(host, {}).update(changes)
+            self._pending[host].update(changes)
 
     def _may_advertise(self, host: str, address: str) -> bool:
         """Return whether a host may advertise this address. In a secure cluster, it must be its own tunnel address."""
@@ -334,9 +334,9 @@ class Mirror:
         checked = None
         try:
             if value is not None and name[0] == gateways.GATEWAY:
-                for address in gateways.real_addresses(rows.record_value(value)):
+                for address in gateways.real_addresses(rows.decode(value)):
                     self._check_address(host, address)
-            if value is not None and self._is_owned(host, self._check.record(host, name[0], rows.record_value(value))):
+            if value is not None and self._is_owned(host, self._check.record(host, name[0], rows.decode(value))):
                 checked = value
         finally:
             has_changed = self._table.records.apply(host, {name: checked})
@@ -365,15 +365,10 @@ class Mirror:
 def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:
     announcement = known.get(rows.record_key((USERS, CAPABILITIES)))
     with suppress(rows.MalformedRow):
-        return sorted(capabilities.of_host(None if announcement is None else rows.record_value(announcement)))
+        return sorted(capabilities.of_host(None if announcement is None else rows.decode(announcement)))
     return []
-
-
-def _replica_key(key: bytes) -> bytes:
-    """Convert a service's key in the table to its key in the replica, which omits the host's id (bytes 19 to 26)."""
-    return rows.service_key_of(key[:19], key[27:])
 
 
 def _published_claims(claims: Iterable[Claim]) -> list[Claim]:
     """Return the claims to publish: all but those of unnamed link-local clients, which no other host can reach."""
-    return [claim for claim in claims if claim.name is not None or not claim.vip.startswith(_LINK_LOCAL)]
+    return [claim for claim in claims if claim.name is not None or not is_link_local(claim.vip)]

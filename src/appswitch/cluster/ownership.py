@@ -8,6 +8,7 @@ a gateway, a port published on gateways, or a *sandbox* (a container's network n
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from appswitch.cluster import rows
@@ -20,11 +21,12 @@ from appswitch.model.service import Service
 from appswitch.table import gateways, sandboxes
 
 
+@dataclass(eq=False, repr=False)
 class RowCheck:
-    """Each method returns the rule that refuses a row, or None. `claimant` describes a host's user to the policy."""
+    """Each method returns the rule that refuses a row, or None."""
 
-    def __init__(self, owners: Owners, claimant: Callable[[str, int], Party]) -> None:
-        self.owners, self._claimant = owners, claimant
+    owners: Owners
+    _claimant: Callable[[str, int], Party]  # describes a user, given by host and uid, to the policy
 
     def service(self, row: Service) -> str | None:
         return self._refusal(row.host, row.uid, {"name": row.name, "address": row.vip, "tags": row.tags})
@@ -65,16 +67,11 @@ def subject_to_owners(host_rows: Mapping[bytes, bytes]) -> dict[bytes, bytes]:
 
 def affected(host_rows: Mapping[bytes, bytes], before: Owners, after: Owners) -> dict[bytes, bytes]:
     """Return those of a host's rows that a change of the owners from `before` to `after` may accept or refuse anew."""
+    candidates = subject_to_owners(host_rows)
     if (before.entries, before.network) != (after.entries, after.network):
-        return subject_to_owners(host_rows)
-    changed_addresses = list(_changed_addresses(before, after))
-    return subject_to_owners(
-        {
-            key: value
-            for key, value in host_rows.items()
-            if any(each in key or each in value for each in changed_addresses)
-        }
-    )
+        return candidates
+    changed = list(_changed_addresses(before, after))
+    return {key: value for key, value in candidates.items() if any(each in key or each in value for each in changed)}
 
 
 def _changed_addresses(before: Owners, after: Owners) -> Iterator[bytes]:

@@ -1,4 +1,4 @@
-"""Decides when to fetch missed rows of other hosts, and from whom. No I/O, no clock.
+"""Decides when to fetch missed rows of the replicated service table, and from whom. No I/O, no clock.
 
 Rows that are known to be missing are fetched after a short delay, in which their broadcast may still arrive. Attempts
 alternate between the rows' authors and a random member, which may have them too. A member that joins broadcasts its own
@@ -36,7 +36,7 @@ class Repair:
 
     def __init__(self, replica: Replica, rng: random.Random, others: Callable[[], Sequence[str]]) -> None:
         self._replica, self._rng, self._others = replica, rng, others
-        self._silent: dict[str, tuple[int, int]] = {}  # members that joined, with the (epoch, seq) of their rows then
+        self._silent: dict[str, tuple[int, int]] = {}  # members that joined, with the version of their rows then
         self._compare_at = self._fetch_at = math.inf
         self._delay = FETCH_DELAY
         self._attempt = self._last_behind = 0
@@ -70,7 +70,7 @@ class Repair:
         if now >= self._fetch_at:
             self._fetch_at = math.inf
             behind = self._replica.behind()
-            if len(behind) < self._last_behind:  # progress: reset the backoff
+            if not behind or len(behind) < self._last_behind:  # progress: reset the backoff
                 self._delay, self._attempt = FETCH_DELAY, 0
             self._last_behind = len(behind)
             if behind:
@@ -78,25 +78,17 @@ class Repair:
                 self._attempt += 1
                 self._delay = min(2 * self._delay, MAX_FETCH_DELAY)
                 self.check(now)
-            else:
-                self._delay, self._attempt = FETCH_DELAY, 0
         return requests
 
     def _fetches(self, behind: Sequence[str]) -> list[RepairRequest]:
         """Alternate between the authors and a random member. Start with the authors if only a few hosts are behind."""
-        others = self._others()
-        if others and (len(behind) > MAX_PEERS) != (self._attempt % 2 == 1):
-            return [
-                RepairRequest(
-                    self._rng.choice(others), {host: self._replica.packed_version(host) for host in behind[:MAX_WANTED]}
-                )
-            ]
+        others, version_of = self._others(), self._replica.packed_version
+        authors_first, is_even_attempt = len(behind) <= MAX_PEERS, self._attempt % 2 == 0
+        if others and authors_first != is_even_attempt:
+            return [RepairRequest(self._rng.choice(others), {host: version_of(host) for host in behind[:MAX_WANTED]})]
         # If fetches do not help, the author may have forgotten its versions from before a restart. Comparing tells it.
         futile = self._attempt > 1
-        return [
-            RepairRequest(host, {} if futile else {host: self._replica.packed_version(host)})
-            for host in self._sample(behind)
-        ]
+        return [RepairRequest(host, {} if futile else {host: version_of(host)}) for host in self._sample(behind)]
 
     def _sample(self, hosts: Sequence[str]) -> list[str]:
         return self._rng.sample(hosts, min(MAX_PEERS, len(hosts)))

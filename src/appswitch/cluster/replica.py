@@ -14,13 +14,10 @@ from __future__ import annotations
 
 from collections.abc import Container, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeAlias
+from typing import Any, Protocol
 
 from appswitch.cluster import wire
-from appswitch.cluster.wire import CHANGE, HEAD, Part, pack, pack_version
-
-MalformedUpdate = wire.MalformedUpdate
-Rows: TypeAlias = wire.Rows
+from appswitch.cluster.wire import CHANGE, HEAD, MalformedUpdate, Part, Rows, pack, pack_version
 
 #: The maximum bytes of a change that is broadcast in a gossip datagram.
 MAX_CHANGE_SIZE = 1024
@@ -63,7 +60,7 @@ class Effects:
     rows: dict[str, dict[bytes, bytes | None]] = field(default_factory=dict)
     broadcasts: list[bytes] = field(default_factory=list)
 
-    def _write(self, host: str, changes: Changes) -> None:
+    def add_rows(self, host: str, changes: Changes) -> None:
         if changes:
             self.rows.setdefault(host, {}).update(changes)
 
@@ -89,6 +86,11 @@ class _HostState:
     @property
     def version(self) -> tuple[int, int]:
         return self.epoch, self.seq
+
+    @property
+    def latest(self) -> tuple[int, int]:
+        """The latest version that is known to exist."""
+        return max(self.announced, self.version)
 
 
 class Replica:
@@ -219,24 +221,20 @@ class Replica:
             if state.epoch and state.alive:
                 entries.append(_entry(host, state))
             # The host itself needs this too, because it may have forgotten its previous epoch.
-            if max(state.announced, state.version) > (state.version if state.alive else (0, 0)):
-                entries.append([host, *max(state.announced, state.version), None])
+            if state.latest > (state.version if state.alive else (0, 0)):
+                entries.append([host, *state.latest, None])
         return pack(entries)
 
     def versions(self) -> dict[str, bytes]:
         """Return the latest reported version of each live host, for comparison with a peer."""
-        return {
-            host: pack_version(*max(state.announced, state.version))
-            for host, state in self._states.items()
-            if state.alive and max(state.announced, state.version) > (0, 0)
-        }
+        live = {host: state.latest for host, state in self._states.items() if state.alive}
+        return {host: pack_version(*version) for host, version in live.items() if version > (0, 0)}
 
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> Effects:
         """Note the versions that a peer has. Raises MalformedUpdate if they are invalid."""
         effects = Effects()
-        for host, version in [
-            (host, wire.read_version(host, packed_version)) for host, packed_version in versions.items()
-        ]:
+        parsed = {host: wire.read_version(host, packed) for host, packed in versions.items()}
+        for host, version in parsed.items():
             if host == self._me:
                 self._supersede(*version, effects)
             elif version > self.version(host):
@@ -295,7 +293,7 @@ class Replica:
         if not state.alive:
             state.alive = True
             self._update_behind(host, state)
-            effects._write(host, state.rows)
+            effects.add_rows(host, state.rows)
         return effects
 
     def gone(self, host: str) -> Effects:
@@ -304,7 +302,7 @@ class Replica:
         if state.alive and host != self._me:
             state.alive = False
             self._update_behind(host, state)
-            effects._write(host, dict.fromkeys(state.rows))
+            effects.add_rows(host, dict.fromkeys(state.rows))
         return effects
 
     def forget_all_but(self, hosts: Container[str]) -> None:
@@ -367,7 +365,7 @@ class Replica:
         """Replace all of a host's rows with a later state."""
         if state.alive:
             gone = dict.fromkeys(key for key in state.rows if key not in rows)
-            effects._write(host, gone | {k: v for k, v in rows.items() if state.rows.get(k) != v})
+            effects.add_rows(host, gone | {k: v for k, v in rows.items() if state.rows.get(k) != v})
         if version[0] != state.epoch:
             self._waiting -= len(state.waiting)
             state.waiting.clear()
@@ -381,7 +379,7 @@ class Replica:
         self._apply(state, part)
         state.seq, state.signature = state.seq + 1, signature
         if state.alive:
-            effects._write(host, dict(part))
+            effects.add_rows(host, dict(part))
 
     def _catch_up(self, host: str, state: _HostState, effects: Effects) -> None:
         """Apply the buffered changes that are now next in order."""
@@ -400,7 +398,8 @@ def _entry(host: str, state: _HostState) -> list[Any]:
 
 
 def _with_signature(items: Iterable[tuple[bytes, bytes | None]], state: _HostState) -> list[list[bytes | None]]:
-    return [[key, value] for key, value in (*items, *([(SIGNATURE, state.signature)] if state.signature else []))]
+    pairs = [[key, value] for key, value in items]
+    return [*pairs, [SIGNATURE, state.signature]] if state.signature else pairs
 
 
 def _bytes(rows: Rows) -> int:
@@ -423,4 +422,5 @@ def _split(items: Part) -> Iterable[Part]:
 
 
 def _size(part: Iterable[tuple[bytes, bytes | None]]) -> int:
+    """Estimate the encoded size of changes, allowing 8 bytes of framing for each."""
     return sum(len(key) + len(value or b"") + 8 for key, value in part)

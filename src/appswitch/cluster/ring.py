@@ -1,4 +1,4 @@
-"""The cluster's key ring, which all hosts share: the primary key encrypts, and all keys decrypt. Immutable and pure.
+"""The cluster's key ring, which all hosts share: the primary key encrypts, and all keys decrypt. Immutable; no I/O.
 
 Any host can change the ring, and it is replicated as a whole. Each key, and the choice of the primary, has a logical
 timestamp ("stamp") larger than all that the changing host knew. Merging takes the later of each, so all hosts converge
@@ -9,7 +9,6 @@ away cannot bring it back.
 from __future__ import annotations
 
 import base64
-import binascii
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any
@@ -36,7 +35,7 @@ def parse(text: str) -> bytes:
     """Decode a key from base64. Raises KeyRefused, with a message that does not include the text."""
     try:
         decoded = base64.b64decode(text.strip(), validate=True)
-    except (ValueError, binascii.Error):
+    except ValueError:
         decoded = b""
     if len(decoded) not in SIZES:
         raise KeyRefused("a key is 16, 24 or 32 bytes in base64, such as `head -c 32 /dev/urandom | base64` prints")
@@ -91,8 +90,7 @@ class Ring:
     @property
     def newer_than_primary(self) -> str | None:
         """The name of the newest key that was added after the primary, if any."""
-        installed = [name for name in self.names if self.known[name].stamp > self.known[self.primary].stamp]
-        return installed[0] if installed else None
+        return next((name for name in self.names if self.known[name].stamp > self.known[self.primary].stamp), None)
 
     # Changes
 

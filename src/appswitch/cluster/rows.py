@@ -7,7 +7,8 @@
     w                                           [a key's name, the packets that it has encrypted] (key_usage.py)
     r + kind, "/", key                          a record (`table.records`)
 
-Later versions may append to lists, so anything after the known fields is ignored.
+An *incarnation* or *epoch* is a random id of one run of the UDP relay, or of a listener's host port. Later versions may
+append to lists, so anything after the known fields is ignored.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from typing import Any
 import msgpack
 
 from appswitch.cluster.ring import Ring
+from appswitch.cluster.wire import pack
 from appswitch.model.identity import MAX_TAGS_SIZE, Claim, Tags
 from appswitch.model.routing.balance import METHODS, ROUND_ROBIN
 from appswitch.model.service import PeerEndpoint, Service
@@ -49,34 +51,31 @@ def service_key(row: Service) -> bytes:
     return _SERVICE + _KEY.pack(row.vip, row.proto, row.port, row.instance)
 
 
-def service_key_of(service: bytes, instance: bytes) -> bytes:
-    """Return a service's key from its packed parts. `service` is the virtual IP, protocol and port."""
-    return _SERVICE + service + instance
+def key_from_table(key: bytes) -> bytes:
+    """Convert a service's key in the table to its key here, which omits the host's id (bytes 19 to 26)."""
+    return _SERVICE + key[:19] + key[27:]
 
 
 def service_value(row: Service) -> bytes:
     # Version 0.1.0 rejects any state but "up". States that need no setting go in an extra field, which it ignores.
     extra_state = [row.state] if row.state in (SLOW, STALLED) else []
-    return _pack(
-        [
-            row.name,
-            [list(pair) for pair in row.tags],
-            row.bound,
-            row.dual,
-            row.real[0],
-            row.real[1],
-            row.epoch,
-            row.balance,
-            row.transport,
-            row.since,
-            row.uid,
-            row.program,
-            UP if extra_state else row.state,
-            row.weight,
-            row.version,
-            *extra_state,
-        ]
-    )
+    fields = [
+        row.name,
+        [list(pair) for pair in row.tags],
+        row.bound,
+        row.dual,
+        *row.real,
+        row.epoch,
+        row.balance,
+        row.transport,
+        row.since,
+        row.uid,
+        row.program,
+        UP if extra_state else row.state,
+        row.weight,
+        row.version,
+    ]
+    return pack(fields + extra_state)
 
 
 def claims_key(vip: bytes) -> bytes:
@@ -84,20 +83,20 @@ def claims_key(vip: bytes) -> bytes:
 
 
 def claims_value(claims: Iterable[Claim]) -> bytes:
-    return _pack([[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims])
+    return pack([[claim.name, claim.uid, claim.derived, claim.open, claim.stamp] for claim in claims])
 
 
 def info_value(programs: int, relay: PeerEndpoint | None = None) -> bytes:
     relay_field = {} if relay is None else {"relay": [*relay.address, relay.life]}
-    return _pack({"programs": programs} | relay_field)
+    return pack({"programs": programs} | relay_field)
 
 
 def ring_value(ring: Ring) -> bytes:
-    return _pack(ring.document())
+    return pack(ring.document())
 
 
 def key_usage_value(key: str, count: int) -> bytes:
-    return _pack([key, count])
+    return pack([key, count])
 
 
 def record_key(name: records.RecordName) -> bytes:
@@ -110,11 +109,6 @@ def record_name(key: bytes) -> records.RecordName | None:
         return None
     kind, _, rest = key[1:].decode(errors="replace").partition("/")
     return (kind, rest) if records.is_valid_name(kind, rest) and record_key((kind, rest)) == key else None
-
-
-def record_value(value: bytes) -> Any:
-    """Decode a record's value. Raises MalformedRow if it is invalid."""
-    return _unpack(value)
 
 
 def vip_of_claims(key: bytes) -> bytes | None:
@@ -139,7 +133,7 @@ def service(host: str, key: bytes, value: bytes) -> Service:
     if not is_service(key):
         raise MalformedRow("not a service's key")
     vip, proto, port, instance = _KEY.unpack(key[1:])
-    fields = _unpack(value)
+    fields = decode(value)
     if not isinstance(fields, list) or len(fields) < 15:
         raise MalformedRow("not a service")
     name, tags, bound, dual, address, real_port, epoch, balance, transport, since, uid, program, state, weight, ver = (
@@ -153,32 +147,31 @@ def service(host: str, key: bytes, value: bytes) -> Service:
         vip,
         port,
         instance,
-        _number(program, _U63),
-        _name(name),
-        _tags(tags),
-        bound,
-        dual,
-        "",
-        (_address(address), _number(real_port, 65536, minimum=1)),
-        balance if balance in METHODS else ROUND_ROBIN,
-        _text(transport),
-        float(since),
-        _number(uid, _U32),
-        0,
-        host,
-        proto,
-        fields[15] if fields[15:16] in ([SLOW], [STALLED]) else _text(state),
-        _number(weight, _U32),
-        _number(ver, _U63),
-        False,
-        epoch,
+        program=_number(program, _U63),
+        name=_name(name),
+        tags=_tags(tags),
+        bound=bound,
+        dual=dual,
+        listener="",
+        real=(_address(address), _number(real_port, 65536, minimum=1)),
+        balance=balance if balance in METHODS else ROUND_ROBIN,
+        transport=_text(transport),
+        since=float(since),
+        uid=_number(uid, _U32),
+        cookie=0,
+        host=host,
+        proto=proto,
+        state=fields[15] if fields[15:16] in ([SLOW], [STALLED]) else _text(state),  # see `service_value`
+        weight=_number(weight, _U32),
+        version=_number(ver, _U63),
+        epoch=epoch,
     )
 
 
 def claims(host: str, key: bytes, value: bytes) -> list[Claim]:
     """Decode another host's claims to a virtual IP. Raises MalformedRow if they are invalid."""
     vip = vip_of_claims(key)
-    fields = _unpack(value)
+    fields = decode(value)
     _check(vip is not None and isinstance(fields, list) and len(fields) <= _MAX_CLAIMS, "claims")
     parsed = []
     for item in fields:
@@ -192,7 +185,7 @@ def claims(host: str, key: bytes, value: bytes) -> list[Claim]:
 def programs(value: bytes) -> int:
     """Return the number of programs in a host's info row, or 0 if it is unreadable."""
     try:
-        info = _unpack(value)
+        info = decode(value)
         return _number(info.get("programs"), _U32) if isinstance(info, dict) else 0
     except MalformedRow:
         return 0
@@ -201,12 +194,12 @@ def programs(value: bytes) -> int:
 def relay(value: bytes) -> PeerEndpoint | None:
     """Return where a host's UDP relay receives datagrams, or None if its info row has no valid address."""
     try:
-        info = _unpack(value)
+        info = decode(value)
         relay_field = info.get("relay") if isinstance(info, dict) else None
         if not isinstance(relay_field, list) or len(relay_field) < 3:
             return None
         address, port, incarnation = relay_field[:3]
-        _check(isinstance(incarnation, bytes) and len(incarnation) == 8, "life")
+        _check(isinstance(incarnation, bytes) and len(incarnation) == 8, "an incarnation")
         return PeerEndpoint((_address(address), _number(port, 65536, minimum=1)), incarnation)
     except MalformedRow:
         return None
@@ -215,15 +208,15 @@ def relay(value: bytes) -> PeerEndpoint | None:
 def ring(value: bytes) -> Ring:
     """Decode a host's key ring. Raises MalformedRow if it is invalid."""
     try:
-        return Ring.of(_unpack(value))
+        return Ring.of(decode(value))
     except ValueError as error:
         raise MalformedRow(str(error)) from None
 
 
 def key_usage(value: bytes) -> tuple[str, int]:
     """Decode a key's name and another host's count of its packets. Raises MalformedRow if they are invalid."""
-    fields = _unpack(value)
-    _check(isinstance(fields, list) and len(fields) >= 2, "wear")
+    fields = decode(value)
+    _check(isinstance(fields, list) and len(fields) >= 2, "a key's usage")
     key, count = fields[:2]
     return _name(key) or "", _number(count, _U63)
 
@@ -266,11 +259,8 @@ def _address(value: Any) -> str:
         raise MalformedRow("an address is malformed") from None
 
 
-def _pack(value: Any) -> bytes:
-    return bytes(msgpack.packb(value, use_bin_type=True))
-
-
-def _unpack(value: bytes) -> Any:
+def decode(value: bytes) -> Any:
+    """Decode a row's value without checking its fields. Raises MalformedRow if it is not msgpack."""
     try:
         return msgpack.unpackb(value, raw=False, strict_map_key=True)
     except Exception as error:  # msgpack raises many unrelated types

@@ -17,7 +17,7 @@ PORT = 7946  # Serf's default
 PLAIN, OFF = "plain", "off"
 
 #: An address with an optional port. An IPv6 address with a port is in brackets.
-_SEED = re.compile(r"\[(?P<six>[^]]+)\](:(?P<port>\d+))?|(?P<four>[^:]+)(:(?P<after>\d+))?|(?P<bare>[^\[\]]+)")
+_SEED = re.compile(r"\[(?P<ipv6>[^]]+)\](:(?P<port6>\d+))?|(?P<ipv4>[^:]+)(:(?P<port4>\d+))?|(?P<bare>[^\[\]]+)")
 
 Address = tuple[str, int]
 
@@ -93,8 +93,8 @@ def _key(text: str) -> bytes:
 
 def _address(text: str) -> Address:
     parts = _SEED.fullmatch(text.strip())
-    host = parts and (parts["six"] or parts["four"] or parts["bare"])
-    port = parts and (parts["port"] or parts["after"])
+    host = parts and (parts["ipv6"] or parts["ipv4"] or parts["bare"])
+    port = parts and (parts["port6"] or parts["port4"])
     number = whole(port or str(PORT), 1, 65535)
     try:
         address = str(ipaddress.ip_address(host or ""))

@@ -70,11 +70,8 @@ def range_of(label: str) -> ipaddress.IPv4Network | None:
 
 def encode(token: Token) -> str:
     """Return the token's text. Raises ValueError if its fields are invalid."""
-    if (
-        not _LABEL.fullmatch(token.label)
-        or len(token.secret) not in SIZES
-        or not 0 < len(token.addresses) <= MAX_ADDRESSES
-    ):
+    has_addresses = 0 < len(token.addresses) <= MAX_ADDRESSES
+    if not (_LABEL.fullmatch(token.label) and len(token.secret) in SIZES and has_addresses):
         raise ValueError("a token has a label, a secret and some addresses")
     length = len(token.label) + _SIZE_BITS[len(token.secret)]
     parts = [bytes([length]), token.label.encode(), token.secret, bytes([len(token.addresses)])]
@@ -82,9 +79,8 @@ def encode(token: Token) -> str:
         address = ipaddress.ip_address(text)
         parts += [bytes([address.version]), address.packed, _PORT.pack(port)]
     data = b"".join(parts) + token.pin
-    return (SECURE_PREFIX if token.pin else PREFIX) + base64.b32encode(data + _checksum(data)).decode().rstrip(
-        "="
-    ).lower()
+    body = base64.b32encode(data + _checksum(data)).decode().rstrip("=").lower()
+    return (SECURE_PREFIX if token.pin else PREFIX) + body
 
 
 def decode(text: str) -> Token:

@@ -45,11 +45,8 @@ def choose(wanted: str, assigned: Sequence[InterfaceAddress], current: str = "")
     if not on_interface:
         names = ", ".join(dict.fromkeys(item.interface for item in assigned))
         raise NoAddress(f"there is no interface {wanted} with an address: choose one of {names or 'none'}")
-    usable = [
-        item
-        for item in on_interface
-        if not item.link_local and (not current or (":" in item.address) == (":" in current))
-    ]
+    routable = [item for item in on_interface if not item.link_local]
+    usable = [item for item in routable if not current or (":" in item.address) == (":" in current)]
     if not usable:
         what = "other than link-local ones" if not current else f"of the family of {current}"
         raise NoAddress(f"the interface {wanted} has no address {what}: give it one, or choose another interface")

@@ -1,5 +1,7 @@
 """Encodes and validates the msgpack messages with which hosts replicate their rows (see replica.py).
 
+A host versions its rows by (epoch, seq): `epoch` grows at each start of its router, and `seq` with each change.
+
 change   [1, host, epoch, seq, [[key, value | nil], ...]]      a gossip broadcast; nil deletes the row
 head     [2, host, epoch, seq]                                 a broadcast for a change too large for a datagram
 states   [[host, epoch, seq, [[key, value], ...] | nil], ...]  in a push/pull, or in the response to a fetch;
@@ -25,6 +27,7 @@ MAX_NAME, MAX_KEY, MAX_VALUE = 128, 256, 1 << 16
 _VERSION = struct.Struct("!QQ")
 
 Rows = dict[bytes, bytes]
+#: Changes that are broadcast together, as (key, new value). None deletes the row.
 Part = list[tuple[bytes, bytes | None]]
 
 
@@ -36,18 +39,14 @@ def pack(value: Any) -> bytes:
     return bytes(msgpack.packb(value, use_bin_type=True))
 
 
-def _unpack(data: bytes) -> Any:
-    try:
-        return msgpack.unpackb(data, raw=False, strict_map_key=True)
-    except Exception as error:  # msgpack raises many unrelated types
-        raise MalformedUpdate(f"not msgpack: {error}") from None
-
-
 def read_message(payload: bytes) -> tuple[int, str, int, int, Part]:
     """Return a broadcast's kind, host, epoch, seq and changes (none for a head). Raises MalformedUpdate."""
     if len(payload) > MAX_MESSAGE:
         raise MalformedUpdate(f"a message of more than {MAX_MESSAGE} bytes")
-    fields = _unpack(payload)
+    try:
+        fields = msgpack.unpackb(payload, raw=False, strict_map_key=True)
+    except Exception as error:  # msgpack raises many unrelated types
+        raise MalformedUpdate(f"not msgpack: {error}") from None
     if not isinstance(fields, list) or len(fields) < 4:
         raise MalformedUpdate("not a message")
     kind, host, epoch, seq, *rest = fields
@@ -97,12 +96,19 @@ def read_states(data: bytes, max_hosts: int, max_rows: int) -> list[tuple[str, i
 def _read_row(items: msgpack.Unpacker) -> tuple[bytes, bytes]:
     if items.read_array_header() != 2:
         raise MalformedUpdate("no row")
-    key, value = items.unpack(), items.unpack()
+    return _checked_key(items.unpack()), _checked_value(items.unpack())
+
+
+def _checked_key(key: object) -> bytes:
     if not isinstance(key, bytes) or not 0 < len(key) <= MAX_KEY:
         raise MalformedUpdate("no key")
+    return key
+
+
+def _checked_value(value: object) -> bytes:
     if not isinstance(value, bytes) or len(value) > MAX_VALUE:
         raise MalformedUpdate("no value")
-    return key, value
+    return value
 
 
 def _check_version(host: object, epoch: object, seq: object) -> None:
@@ -133,9 +139,5 @@ def _read_changes(items: object) -> Part:
         if not isinstance(item, list) or len(item) != 2:
             raise MalformedUpdate("no row")
         key, value = item
-        if not isinstance(key, bytes) or not 0 < len(key) <= MAX_KEY:
-            raise MalformedUpdate("no key")
-        if value is not None and not (isinstance(value, bytes) and len(value) <= MAX_VALUE):
-            raise MalformedUpdate("no value")
-        changes.append((key, value))
+        changes.append((_checked_key(key), None if value is None else _checked_value(value)))
     return changes

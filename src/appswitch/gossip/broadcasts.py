@@ -6,7 +6,8 @@ import bisect
 import math
 from dataclasses import dataclass
 
-_SortKey = tuple[int, int, int]  # (transmissions, -size, -sequence number)
+#: (transmissions, -size, -sequence number): in ascending order, the least sent come first, then the largest and newest.
+_SortKey = tuple[int, int, int]
 
 
 def transmit_limit(multiplier: int, members: int) -> int:
@@ -28,22 +29,17 @@ class Broadcasts:
         self._max_messages = max_messages
         self._max_bytes = max_bytes
         self._by_number: dict[int, _Broadcast] = {}
-        self._about: dict[str, int] = {}
+        self._number_by_subject: dict[str, int] = {}
         self._order: list[_SortKey] = []
         self._number = 0
-        self._size = 0
+        self.octets = 0  # the total size of the queued messages
 
     def __len__(self) -> int:
         return len(self._by_number)
 
-    @property
-    def octets(self) -> int:
-        """The total size of the queued messages, in bytes."""
-        return self._size
-
     def holds(self, about: str) -> bool:
         """Return whether a broadcast with this subject is still queued."""
-        return about in self._about
+        return about in self._number_by_subject
 
     def add(self, message: bytes, about: str | None = None) -> int:
         """Queue a message. Return the number of messages that were dropped because the queue is full."""
@@ -52,26 +48,26 @@ class Broadcasts:
         self._number += 1
         broadcast = _Broadcast(message, about, (0, -len(message), -self._number))
         self._by_number[self._number] = broadcast
-        self._size += len(message)
+        self.octets += len(message)
         bisect.insort(self._order, broadcast.key)
         if about is not None:
-            self._about[about] = self._number
+            self._number_by_subject[about] = self._number
         dropped = 0
-        while len(self._by_number) > self._max_messages or self._size > self._max_bytes:
-            self._remove(-self._order[-1][2])
+        while len(self._by_number) > self._max_messages or self.octets > self._max_bytes:
+            _, _, negated_number = self._order[-1]
+            self._remove(-negated_number)
             dropped += 1
         return dropped
 
     def forget(self, about: str) -> None:
-        number = self._about.get(about)
-        if number is not None:
+        if (number := self._number_by_subject.get(about)) is not None:
             self._remove(number)
 
     def clear(self) -> None:
         self._by_number.clear()
-        self._about.clear()
+        self._number_by_subject.clear()
         self._order.clear()
-        self._size = 0
+        self.octets = 0
 
     @property
     def has_fresh(self) -> bool:
@@ -84,28 +80,28 @@ class Broadcasts:
         Each counts as sent once more, and leaves the queue after `limit` transmissions.
         """
         taken: list[_Broadcast] = []
-        sent = 0
+        tier = 0  # the number of transmissions of the messages that are being considered
         while len(taken) < max_messages:
-            index = bisect.bisect_left(self._order, (sent, -(space - overhead), -self._number - 1))
-            if space <= overhead or index == len(self._order):
+            room = space - overhead
+            index = bisect.bisect_left(self._order, (tier, -room, -self._number - 1))
+            if room <= 0 or index == len(self._order):
                 break
-            key = self._order[index]
-            if fresh and key[0] > 0:
+            transmissions, negated_size, negated_number = self._order[index]
+            if fresh and transmissions > 0:
                 break
-            if key[0] > sent:
-                sent = key[0]
-                if -key[1] > space - overhead:
+            if transmissions > tier:
+                tier = transmissions
+                if -negated_size > room:
                     continue  # the largest of the next tier does not fit: look for one that does
-            broadcast = self._by_number[-key[2]]
             del self._order[index]
-            taken.append(broadcast)
-            space -= overhead - key[1]
+            taken.append(self._by_number[-negated_number])
+            space = room + negated_size
         for broadcast in taken:
-            transmissions, size, number = broadcast.key
+            transmissions, negated_size, negated_number = broadcast.key
             if transmissions + 1 >= limit:
-                self._drop(-number)
+                self._drop(-negated_number)
             else:
-                broadcast.key = (transmissions + 1, size, number)
+                broadcast.key = (transmissions + 1, negated_size, negated_number)
                 bisect.insort(self._order, broadcast.key)
         return [broadcast.message for broadcast in taken]
 
@@ -115,6 +111,6 @@ class Broadcasts:
 
     def _drop(self, number: int) -> None:
         broadcast = self._by_number.pop(number)
-        self._size -= len(broadcast.message)
+        self.octets -= len(broadcast.message)
         if broadcast.about is not None:
-            del self._about[broadcast.about]
+            del self._number_by_subject[broadcast.about]

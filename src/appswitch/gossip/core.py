@@ -17,7 +17,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from appswitch.gossip import wire
 from appswitch.gossip.effect import Effect, UserMessage
 from appswitch.gossip.envelope import Envelope
-from appswitch.gossip.health import LocalHealth
+from appswitch.gossip.lifeguard import LocalHealth
 from appswitch.gossip.member import MAX_META, MAX_NAME, Member, MemberRecord, MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
@@ -73,7 +73,7 @@ class Core:
         )
         self._next_gossip = _NEVER  # while no broadcast is queued
         self._last_gossip = -_NEVER
-        self._next_burst = _NEVER
+        self._next_burst = _NEVER  # a burst sends urgent broadcasts at once, ahead of the gossip interval
         self._last_burst = -_NEVER
         self._wide_burst = False  # the next burst has more than relayed broadcasts, so it goes to more members
         self._next_push_pull = now + rng.uniform(0, self._timings.push_pull_interval)
@@ -97,22 +97,15 @@ class Core:
         return record.snapshot() if record else None
 
     @property
-    def health(self) -> int:
-        """The local health score: 0 if healthy, up to `awareness_max` - 1 if this member seems slow or cut off."""
-        return self._health.score
-
-    @property
     def payload_limit(self) -> int:
-        """The maximum size of a user message, in bytes."""
+        """The maximum size of a user message, in bytes: that of a message, less its type byte."""
         return self._outbox.max_message - 1
 
     @property
     def has_announced_leave(self) -> bool:
         """Whether this member is leaving, and has finished broadcasting that (or has no peers left)."""
-        return self._roster.leaving and self._is_leave_sent()
-
-    def _is_leave_sent(self) -> bool:
-        return not self._outbox.broadcasts.holds("member " + self.local.name) or self._roster.live <= 1
+        roster = self._roster
+        return roster.leaving and (roster.live <= 1 or not self._outbox.broadcasts.holds("member " + roster.local.name))
 
     # Timers
 
@@ -138,13 +131,13 @@ class Core:
         try:
             messages = self._envelope.unwrap(datagram)
         except Rejected as refused:
-            self._count_refusal(refused)
+            self.streams.refuse(refused)
             return []
         for message in messages:
             try:
                 self._handle(wire.decode(message), source, now)
             except Rejected as refused:
-                self._count_refusal(refused)
+                self.streams.refuse(refused)
         return self._finish(now)
 
     def _handle(self, message: Message, source: Address, now: float) -> None:
@@ -175,9 +168,6 @@ class Core:
         self._count("gossip_misdirected", 1)
         return False
 
-    def _count_refusal(self, refused: Rejected) -> None:
-        self._count("gossip_" + refused.reason, 1)
-
     # TCP exchanges
 
     def serve(self, message: Message, now: float, cipher: AESGCM | None = None) -> tuple[bytes | None, list[Effect]]:
@@ -188,7 +178,7 @@ class Core:
         try:
             answer = self.streams.answer(message, now, cipher)
         except Rejected as refused:
-            self._count_refusal(refused)
+            self.streams.refuse(refused)
             raise
         return answer, self._finish(now)
 
@@ -197,7 +187,7 @@ class Core:
         try:
             self.streams.done(stream_id, message, now)
         except Rejected as refused:
-            self._count_refusal(refused)
+            self.streams.refuse(refused)
             raise
         return self._finish(now)
 
@@ -275,7 +265,7 @@ class Core:
     # Sending broadcasts
 
     def _finish(self, now: float, *, wide: bool = True) -> list[Effect]:
-        """Send urgent broadcasts in a burst, schedule the others, and return the accumulated effects."""
+        """Send or schedule the broadcasts, and return all effects. `wide` lets an urgent one go to more members."""
         if self._roster.urgent:
             self._roster.urgent = False
             self._wide_burst = self._wide_burst or wide
@@ -330,7 +320,7 @@ class Core:
             # Include members that left, because another member may have announced that in their name.
             gone = [record for record in self._roster.order if not record.reachable]
             if gone and self._rng.random() <= len(gone) / self._roster.live:
-                self._outbox.effects.append(self.streams.push_pull(self._rng.choice(gone).endpoint, False, now))
+                self._outbox.effects.append(self.streams.push_pull(self._rng.choice(gone).endpoint, join=False, now=now))
 
 
 def _check_meta(meta: bytes) -> None:

@@ -65,6 +65,7 @@ class Tree:
         self._items = [item for _, _, item in entries]
 
     def _slice_of(self, prefix: str) -> slice:
+        """Return the range of the items below a node. "g" sorts after every hexadecimal digit."""
         return slice(bisect_left(self._paths, prefix), bisect_left(self._paths, prefix + "g"))
 
     def items(self, prefix: str) -> tuple[VersionedItem, ...]:
@@ -125,5 +126,5 @@ class Comparison:
                 raise malformed("an item that does not belong there")
             theirs[item.realm, item.name] = item.version
         for key in dict.fromkeys([*ours, *theirs]):
-            if (pair := (ours.get(key), theirs.get(key)))[0] != pair[1]:
-                self.differing[key] = pair
+            if ours.get(key) != theirs.get(key):
+                self.differing[key] = ours.get(key), theirs.get(key)

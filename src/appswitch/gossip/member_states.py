@@ -11,18 +11,19 @@ from collections.abc import Callable, Iterable
 
 from appswitch.gossip import wire
 from appswitch.gossip.effect import MemberChanged
-from appswitch.gossip.health import LocalHealth
+from appswitch.gossip.lifeguard import LocalHealth, Suspicion
 from appswitch.gossip.member import MemberEvent, MemberRecord, MemberState, pack_address
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address, NodeSettings
-from appswitch.gossip.suspicion_timeout import Suspicion
 from appswitch.gossip.wire import Alive, Dead, MemberEntry, Message, PushPull, Suspect
 
 _MAX_DEPARTED = 4096
 
 
 class Roster:
+    """All members as this one sees them. Changes are broadcast, and reported to the application, through `outbox`."""
+
     def __init__(
         self,
         settings: NodeSettings,
@@ -53,8 +54,9 @@ class Roster:
         self.stale_address: tuple[bytes, int] | None = None
         #: Whether a queued broadcast should be sent immediately.
         self.urgent = False
-        self._live = 1
-        self._address_refuted_at = -1e9
+        #: The number of live members, including this one.
+        self.live = 1
+        self._address_refuted_at = float("-inf")
 
     def due(self) -> float:
         """Return the earliest deadline of a suspicion."""
@@ -103,10 +105,8 @@ class Roster:
                 if record.reachable and message.incarnation == record.incarnation:
                     self._count("gossip_conflict", 1)
                 return
-        if record is None:
-            record = self._add_record(message, address, now)
-            if record is None:
-                return
+        if record is None and (record := self._add_record(message, address, now)) is None:
+            return
         event = None
         if not record.reachable:
             event = MemberEvent.JOINED
@@ -141,7 +141,7 @@ class Roster:
         self._broadcast(message.node, wire.encode(message))
         record.incarnation = message.incarnation
         self._set_state(record, MemberState.SUSPECT, now)
-        self.suspicions[message.node] = Suspicion(message.source, self._live, self._timings, now)
+        self.suspicions[message.node] = Suspicion(message.source, self.live, self._timings, now)
 
     def dead(self, message: Dead, now: float) -> None:
         """Handle a Dead message. If the member itself is the source, it has left rather than failed."""
@@ -188,10 +188,10 @@ class Roster:
                 self.suspect(Suspect(message.incarnation, message.node, self.local.name), now)
 
     def push_pull(self, user: bytes, join: bool) -> PushPull:
-        """Return a push/pull message with the full member list and the delegate's state, `user`."""
+        """Return a push/pull message with the full member list and the application's state, `user`."""
         return PushPull(self._entries(self.records.values()), user, join)
 
-    def known(self, names: Iterable[str]) -> tuple[MemberEntry, ...]:
+    def entries(self, names: Iterable[str]) -> tuple[MemberEntry, ...]:
         """Return the entries of the named members, skipping unknown names."""
         return self._entries(record for name in names if (record := self.records.get(name)) is not None)
 
@@ -252,11 +252,6 @@ class Roster:
     def describe(record: MemberRecord) -> Alive:
         return Alive(record.incarnation, record.name, record.raw_address, record.port, record.meta, record.versions)
 
-    @property
-    def live(self) -> int:
-        """The number of live members, including this one."""
-        return self._live
-
     def _alive_self(self, message: Alive, now: float) -> None:
         """Handle an Alive message about this member, and refute it if it is wrong."""
         local = self.local
@@ -305,11 +300,10 @@ class Roster:
 
     def _evict_oldest(self) -> bool:
         """Drop the member that has been gone the longest. Return False if all are live."""
-        oldest = min(
-            (record for record in self.order if not record.reachable), key=lambda record: record.since, default=None
-        )
-        if oldest is None:
+        gone = [record for record in self.order if not record.reachable]
+        if not gone:
             return False
+        oldest = min(gone, key=lambda record: record.since)
         self.order.remove(oldest)
         del self.records[oldest.name]
         return True
@@ -327,8 +321,8 @@ class Roster:
             record.since = now
 
     def _adjust_live_count(self, delta: int) -> None:
-        self._live += delta
-        self._outbox.members = self._live
+        self.live += delta
+        self._outbox.members = self.live
 
 
 def _supports(ours: bytes, theirs: bytes) -> bool:

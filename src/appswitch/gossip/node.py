@@ -9,16 +9,16 @@ import logging
 import random
 import socket
 from collections.abc import Callable, Coroutine, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Protocol
 
-from appswitch.gossip.connections import Connections, StreamClosed
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import Effect, MemberChanged, MergeState, PeerVersions, SendDatagram, Stream, UserMessage
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.queries import Answerer, Queries
 from appswitch.gossip.refused import GossipRefused, NameTaken, Rejected, TooLarge
 from appswitch.gossip.settings import Address, NodeSettings
-from appswitch.gossip.sockets import check_reachable, open_pair
+from appswitch.gossip.sockets import STREAM_ERRORS, Connections, StreamClosed, check_reachable, open_pair
 from appswitch.gossip.sync import VersionedState
 from appswitch.gossip.wire import Message, QueryStep
 
@@ -60,7 +60,7 @@ class Node:
         versioned_state: VersionedState | None = None,
         answerer: Answerer | None = None,
     ) -> None:
-        """`counters(name, n)` is called with the names in `refused.COUNTERS`. For `versioned_state`, see `Core`."""
+        """`counters(name, n)` adds to a counter. For `versioned_state` see `Core`, and for `answerer` queries.py."""
         self._versioned_state, self._answerer = versioned_state, answerer
         self._settings = settings
         self._delegate = delegate
@@ -102,15 +102,6 @@ class Node:
     def local(self) -> Member:
         return self._core.local
 
-    @property
-    def payload_limit(self) -> int:
-        return self._core.payload_limit
-
-    @property
-    def health(self) -> int:
-        """The local health score: 0 if healthy, up to 7 if this member seems slow or cut off."""
-        return self._core.health
-
     def members(self) -> list[Member]:
         """Return all members in any state, including this one."""
         return self._core.members()
@@ -130,10 +121,10 @@ class Node:
         async def join_seed(seed: Address) -> None:
             async with semaphore:
                 incarnation = self.local.incarnation
-                await self._exchange(self._core.streams.push_pull(seed, True, self._loop.time()), joining=True)
+                await self._exchange(self._core.streams.push_pull(seed, join=True, now=self._loop.time()), joining=True)
                 if self.local.incarnation != incarnation:
                     # The seed listed us as dead or at another address. Send it our refutation before returning.
-                    await self._exchange(self._core.streams.push_pull(seed, True, self._loop.time()))
+                    await self._exchange(self._core.streams.push_pull(seed, join=True, now=self._loop.time()))
 
         targets = [seed for seed in dict.fromkeys(seeds) if seed != own_address]
         results = await asyncio.gather(*(join_seed(seed) for seed in targets), return_exceptions=True)
@@ -162,11 +153,9 @@ class Node:
     async def leave(self, timeout: float = 5.0) -> None:
         """Announce for at most `timeout` seconds that this member is leaving, then close."""
         self._apply(self._core.leave(self._loop.time()))
-        try:
+        with suppress(TimeoutError):
             async with asyncio.timeout(timeout):
                 await self._leave_announced.wait()
-        except TimeoutError:
-            pass
         await self.close()
 
     async def close(self) -> None:
@@ -181,33 +170,20 @@ class Node:
         await asyncio.gather(*tasks, return_exceptions=True)
 
     def broadcast(self, payload: bytes, *, about: str | None = None, relay: bool = False) -> None:
-        """Broadcast a user message: immediately to a few members, and by gossip to the rest.
-
-        It replaces a queued one with the same subject, `about`. Set `relay` when forwarding another member's broadcast,
-        which others forward too. Raises ValueError if the payload exceeds `payload_limit`.
-        """
+        """Broadcast a user message: immediately to a few members, and by gossip to the rest. See `Core.broadcast`."""
         self._apply(self._core.broadcast(payload, self._loop.time(), about=about, relay=relay))
 
     def send(self, member_name: str, payload: bytes) -> None:
-        """Send one unreliable datagram to one member. Raises ValueError if the payload exceeds `payload_limit`."""
+        """Send one unreliable datagram to one member. Raises ValueError if the payload does not fit."""
         self._apply(self._core.send(member_name, payload, self._loop.time()))
 
     async def sync(self, member_name: str) -> bool:
         """Synchronize state with this member now. Return whether it answered."""
-        return await self._succeeds(self._core.streams.exchange(member_name, self._loop.time()))
+        return await self._try_exchange(self._core.streams.exchange(member_name, self._loop.time()))
 
     async def fetch(self, member_name: str, wanted: Mapping[str, bytes]) -> bool:
         """Fetch state newer than the `wanted` versions, for `merge_state`. Return whether the member answered."""
-        return await self._succeeds(self._core.streams.fetch(member_name, wanted, self._loop.time()))
-
-    async def _succeeds(self, stream: Stream | None) -> bool:
-        if stream is None:
-            return False
-        try:
-            await self._exchange(stream)
-        except (OSError, TimeoutError, Rejected, StreamClosed):
-            return False
-        return True
+        return await self._try_exchange(self._core.streams.fetch(member_name, wanted, self._loop.time()))
 
     def set_address(self, address: str) -> None:
         """Announce a new address, and rebind to it unless the sockets are bound to the wildcard address.
@@ -232,7 +208,7 @@ class Node:
         """Like `set_address`, but leave first: memberlist's own members accept a new address only after a leave."""
         check_reachable(address)
         # Announce that we are alive at a stale address, if any. Then leave twice, because one message may be lost.
-        for alive in (*[True] * self.has_stale_address, False, False):
+        for alive in (True, False, False) if self.has_stale_address else (False, False):
             self._apply(self._core.leave_old_address((address, self.local.port), self._loop.time(), alive=alive))
             await asyncio.sleep(self._settings.timings.gossip_interval / 2)
         if self.local.address == address:  # otherwise the address has changed again meanwhile
@@ -240,10 +216,6 @@ class Node:
 
     def expel(self, name: str) -> None:
         self._apply(self._core.expel(name, self._loop.time()))
-
-    def set_meta(self, meta: bytes) -> None:
-        """Announce this member's new metadata. Raises ValueError if it exceeds 512 bytes."""
-        self._apply(self._core.set_meta(meta, self._loop.time()))
 
     def set_keys(self, keys: Sequence[bytes]) -> None:
         """Encrypt with the first of these keys from now on, and decrypt with any. The member must already have keys."""
@@ -348,18 +320,23 @@ class Node:
         self._timer = None
         self._apply(self._core.tick(self._loop.time()))
 
-    def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
+    def _spawn(self, work: Coroutine[Any, Any, object]) -> None:
         task = self._loop.create_task(work)
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     # TCP exchanges
 
-    async def _try_exchange(self, stream: Stream) -> None:
+    async def _try_exchange(self, stream: Stream | None) -> bool:
+        """Perform an exchange, if there is one, and return whether it succeeded."""
+        if stream is None:
+            return False
         try:
             await self._exchange(stream)
-        except (OSError, TimeoutError, Rejected, StreamClosed) as error:
+        except STREAM_ERRORS as error:
             log.debug("exchange with %s:%d failed: %s", *stream.to, error)
+            return False
+        return True
 
     async def _exchange(self, stream: Stream, *, joining: bool = False) -> None:
         """Perform a TCP exchange for the core. Raises what `Connections.request` does, or NameTaken if `joining`."""
@@ -378,7 +355,7 @@ class Node:
         stream = self._core.streams.ask_rival(rival, self._loop.time() + self._settings.timings.rival_timeout)
         try:
             return self._core.streams.is_rival(stream, await self._connections.request(stream))
-        except (OSError, TimeoutError, Rejected, StreamClosed):
+        except STREAM_ERRORS:
             return False
         finally:
             self._core.stream_done(stream.id, None, self._loop.time())

@@ -1,4 +1,7 @@
-"""Collects the gossip core's output: wraps messages into datagrams, and piggybacks queued broadcasts on them."""
+"""Collects the gossip core's output: wraps messages into datagrams, and piggybacks queued broadcasts on them.
+
+A *burst* sends urgent broadcasts to several members at once, without waiting for the next gossip interval.
+"""
 
 from __future__ import annotations
 
@@ -23,11 +26,9 @@ class Outbox:
         #: Whether a burst is pending. Broadcasts then go out with it to several members, and are not piggybacked.
         self.is_burst_pending = False
         self._retransmit_mult = settings.timings.retransmit_mult
-
-    @property
-    def max_message(self) -> int:
-        """The maximum size of a single message, in bytes."""
-        return self.envelope.capacity - COMPOUND_HEADER - COMPOUND_PART
+        self._space = envelope.capacity - COMPOUND_HEADER  # for the messages of one datagram
+        #: The maximum size of a single message, in bytes.
+        self.max_message = self._space - COMPOUND_PART
 
     def take(self) -> list[Effect]:
         """Return the accumulated effects in order, and clear them."""
@@ -38,8 +39,7 @@ class Outbox:
         """Send a message with as many broadcasts as fit. `versions` are the receiver's protocol versions, if known."""
         messages = [message]
         if len(self.broadcasts) and not self.is_burst_pending:
-            space = self.max_message - len(message)
-            messages += self.broadcasts.take(space, COMPOUND_PART, self._transmit_limit, MAX_PARTS - 1)
+            messages += self._take_broadcasts(self.max_message - len(message), MAX_PARTS - 1)
         self.post_together(messages, to, versions)
 
     def post_together(self, messages: list[bytes], to: Address, versions: bytes = b"") -> None:
@@ -49,26 +49,19 @@ class Outbox:
 
     def gossip(self, to: Address, versions: bytes) -> None:
         """Send one datagram of queued broadcasts, if there are any."""
-        messages = self.broadcasts.take(self._broadcast_space, COMPOUND_PART, self._transmit_limit, MAX_PARTS)
-        if messages:
+        if messages := self._take_broadcasts(self._space, MAX_PARTS):
             self.post_together(messages, to, versions)
 
     def burst(self, targets: list[Address]) -> bool:
         """Send the new broadcasts to all targets. Return whether some are left for another burst."""
         for _ in range(_BURST_PACKETS):
-            messages = self.broadcasts.take(
-                self._broadcast_space, COMPOUND_PART, self._transmit_limit, MAX_PARTS, fresh=True
-            )
+            messages = self._take_broadcasts(self._space, MAX_PARTS, fresh=True)
             if not messages:
                 return False
             for to in targets:
                 self.post_together(messages, to)
         return self.broadcasts.has_fresh
 
-    @property
-    def _broadcast_space(self) -> int:
-        return self.envelope.capacity - COMPOUND_HEADER
-
-    @property
-    def _transmit_limit(self) -> int:
-        return transmit_limit(self._retransmit_mult, self.members)
+    def _take_broadcasts(self, space: int, max_messages: int, *, fresh: bool = False) -> list[bytes]:
+        limit = transmit_limit(self._retransmit_mult, self.members)
+        return self.broadcasts.take(space, COMPOUND_PART, limit, max_messages, fresh=fresh)

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 
 from appswitch.gossip import wire
-from appswitch.gossip.health import LocalHealth
+from appswitch.gossip.lifeguard import LocalHealth
 from appswitch.gossip.member import MemberRecord, MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
@@ -81,7 +81,7 @@ class Prober:
         self._next_probe_at = now + rng.uniform(0, self._timings.probe_interval)
         self._index = 0
         self._probe: _Probe | None = None
-        # Both are ordered by deadline.
+        # Probes for others by our sequence number, ordered by deadline: before their nack is due, and after it.
         self._relays: dict[int, _Relay] = {}
         self._late_relays: dict[int, _Relay] = {}
 
@@ -91,12 +91,8 @@ class Prober:
         probe = self._probe
         if probe is None:
             return min(self._next_probe_at, relay)
-        return min(
-            probe.repeat_at,
-            probe.ask_again_at,
-            probe.deadline if probe.is_indirect else probe.started_at + self._timings.probe_timeout,
-            relay,
-        )
+        next_stage = probe.deadline if probe.is_indirect else probe.started_at + self._timings.probe_timeout
+        return min(probe.repeat_at, probe.ask_again_at, next_stage, relay)
 
     def tick(self, now: float) -> None:
         while _earliest_deadline(self._relays) <= now:

@@ -14,10 +14,10 @@ import asyncio
 import os
 import socket
 from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
 
-from appswitch.gossip import tags
-from appswitch.gossip.connections import Connections, connect
 from appswitch.gossip.settings import Address
+from appswitch.gossip.sockets import Connections, connect
 from appswitch.gossip.wire import Message, QueryStep, malformed
 
 #: The tag in the metadata of members that answer queries.
@@ -28,16 +28,12 @@ _NONCE_SIZE = 16
 Answerer = Callable[[bytes], Awaitable[bytes]]
 
 
-def is_supported(meta: bytes) -> bool:
-    """Return whether the member with this metadata answers queries."""
-    return TAG.items() <= tags.unpack(meta).items()
-
-
+@dataclass(eq=False, repr=False)
 class Queries:
-    """Sends and serves queries. Both methods raise OSError, Rejected or StreamClosed on failure."""
+    """Sends and serves queries. Both methods raise one of `sockets.STREAM_ERRORS` on failure."""
 
-    def __init__(self, connections: Connections, seal: Callable[[Message], bytes]) -> None:
-        self._connections, self._seal = connections, seal
+    _connections: Connections
+    _seal: Callable[[Message], bytes]  # frames and encrypts a message
 
     async def ask(self, to: Address, question: bytes, on_connected: Callable[[], None]) -> bytes:
         """Send a question and return its answer. `on_connected` is called just before the question is sent."""

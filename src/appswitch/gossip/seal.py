@@ -23,15 +23,10 @@ OVERHEAD = 1 + NONCE_SIZE + TAG_SIZE
 KEY_SIZES = (16, 24, 32)
 
 
-def _new_nonce() -> bytes:
-    return os.urandom(NONCE_SIZE)
-
-
 class SealingKeys:
     """A cluster's gossip keys. The first encrypts, and all decrypt."""
 
-    def __init__(self, keys: Sequence[bytes], nonce: Callable[[], bytes] = _new_nonce) -> None:
-        self._new_nonce = nonce
+    def __init__(self, keys: Sequence[bytes]) -> None:
         #: The number of packets that have been encrypted.
         self.sealed = 0
         self.replace(keys)
@@ -44,7 +39,7 @@ class SealingKeys:
 
     def seal(self, plain: bytes, context: bytes, cipher: AESGCM | None = None) -> bytes:
         """Encrypt `plain` with `cipher`, or else with the first key. `context` is the associated data."""
-        nonce = self._new_nonce()
+        nonce = os.urandom(NONCE_SIZE)
         self.sealed += 1
         return b"\x01" + nonce + (cipher or self._ciphers[0]).encrypt(nonce, plain, context)
 

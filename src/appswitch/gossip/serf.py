@@ -25,6 +25,7 @@ from appswitch.text.packed import scalars
 
 #: The versions of Serf's delegate protocol: minimum, maximum and current.
 VERSIONS = (2, 5, 4)
+#: The type bytes. The unused one is Serf's conflict response.
 LEAVE, JOIN, PUSH_PULL, USER_EVENT, QUERY, RESPONSE, _, KEY_REQUEST, KEY_RESPONSE, RELAY = range(10)
 #: The flags of a query. ACK is also a flag of a response.
 ACK, NO_BROADCAST = 1, 2
@@ -80,19 +81,19 @@ class SerfProtocol:
     # Outgoing messages
 
     def join(self) -> Broadcast:
-        self._joined_at = self._tick()
+        self._joined_at = self._next_ltime()
         return Broadcast(pack(JOIN, LTime=self._joined_at, Node=self._name))
 
     def leave(self) -> Broadcast:
         self._leaving = True
-        return Broadcast(pack(LEAVE, LTime=self._tick(), Node=self._name, Prune=False))
+        return Broadcast(pack(LEAVE, LTime=self._next_ltime(), Node=self._name, Prune=False))
 
     def state(self) -> bytes:
         """Return our state for a full exchange: the clocks and our own status. Serf's agents spread that of others."""
         clocks = {"LTime": self._clock, "EventLTime": self._event_clock, "QueryLTime": self._query_clock}
         return pack(PUSH_PULL, **clocks, StatusLTimes={self._name: self._joined_at}, LeftMembers=[], Events=[])
 
-    def _tick(self) -> int:
+    def _next_ltime(self) -> int:
         self._clock += 1
         return self._clock - 1
 
@@ -107,7 +108,8 @@ class SerfProtocol:
         return self._refute_leave() if self._name.encode() in left else []
 
     def on_message(self, payload: bytes, now: float) -> list[Action]:
-        kind = payload[0] if payload else -1
+        """Handle a user message of the gossip, and return what to do."""
+        kind = payload[0] if payload else None
         if kind == RELAY:  # without encryption, anybody could make us send anything to any address
             return [_parse_relay(payload[1:])] if self.keys else []
         if kind not in (LEAVE, JOIN, USER_EVENT, QUERY) or not self._is_new(payload, now):
@@ -117,7 +119,8 @@ class SerfProtocol:
         if kind == QUERY:
             self._query_clock = max(self._query_clock, ltime + 1)
             rebroadcast = not fields.number(b"Flags", 0xFFFFFFFF) & NO_BROADCAST
-            return [*([Broadcast(payload, relay=True)] if rebroadcast else []), *self._answer(fields, ltime)]
+            answers = self._answer(fields, ltime)
+            return [Broadcast(payload, relay=True), *answers] if rebroadcast else answers
         actions: list[Action] = [Broadcast(payload, relay=True)]
         if kind == USER_EVENT:
             self._event_clock = max(self._event_clock, ltime + 1)
@@ -205,9 +208,11 @@ _KeyChange = Callable[[tuple[bytes, ...], bytes], tuple[bytes, ...]]
 def _install(keys: tuple[bytes, ...], key: bytes) -> tuple[bytes, ...]:
     if len(key) not in KEY_SIZES:
         raise _KeyChangeRefused("key size must be 16, 24 or 32 bytes")
+    if key in keys:
+        return keys
     if len(keys) >= MAX_KEYS:
         raise _KeyChangeRefused("too many keys")
-    return keys if key in keys else (*keys, key)
+    return (*keys, key)
 
 
 def _use(keys: tuple[bytes, ...], key: bytes) -> tuple[bytes, ...]:

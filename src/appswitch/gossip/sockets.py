@@ -1,20 +1,108 @@
-"""Opens the two sockets of a gossip member, UDP and TCP, on the same address and port."""
+"""The gossip's sockets: a UDP and a TCP listener on one port, and TCP connections for one request and its response."""
 
 from __future__ import annotations
 
+import asyncio
 import errno
 import ipaddress
 import socket
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any
 
+from cryptography.hazmat.primitives.ciphers.aead import AESGCM
+
+from appswitch.gossip.effect import Stream
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import Address
+from appswitch.gossip.stream_framing import Reader
+from appswitch.gossip.wire import Message
 from appswitch.linux.sockopt import IP_FREEBIND, IPV6_FREEBIND
 
+_READ_SIZE = 65536
 _RECEIVE_BUFFER = 1 << 20  # bytes; a burst of broadcasts should fit
 _BACKLOG = 128
 _MAX_BIND_ATTEMPTS = 32
 
 
-def family_of(address: str) -> socket.AddressFamily:
+class StreamClosed(Exception):
+    """The peer closed the connection before it had sent a complete message."""
+
+
+#: The ways in which a TCP exchange can fail. A timeout is an OSError.
+STREAM_ERRORS = (OSError, Rejected, StreamClosed)
+
+
+@dataclass(eq=False, repr=False)
+class Connections:
+    """Reads messages from TCP connections, and limits the total bytes buffered for all of them."""
+
+    _new_reader: Callable[[], Reader]
+    _on_rejected: Callable[[Rejected], None]
+    _max_bytes: int
+    _buffered: int = 0
+
+    async def request(self, stream: Stream) -> Message:
+        """Send the stream's request and return the response. Raises one of `STREAM_ERRORS` on failure."""
+        async with asyncio.timeout_at(stream.deadline):
+            connection = await connect(stream.to)
+            try:
+                await asyncio.get_running_loop().sock_sendall(connection, stream.data)
+                message, _ = await self.read(connection)
+                return message
+            except ConnectionError:
+                raise StreamClosed from None  # the peer was reachable, but rejected us
+            finally:
+                connection.close()
+
+    async def read(self, connection: socket.socket) -> tuple[Message, AESGCM | None]:
+        """Read one message, and return it with the key that decrypted it. Raises one of `STREAM_ERRORS`."""
+        loop = asyncio.get_running_loop()
+        reader = self._new_reader()
+        buffered = 0
+        try:
+            while True:
+                data = await loop.sock_recv(connection, _READ_SIZE)
+                if not data:
+                    raise StreamClosed
+                buffered += len(data)
+                self._buffered += len(data)
+                if self._buffered > self._max_bytes:
+                    raise Rejected("busy", "too many streams at a time")
+                message = reader.feed(data)
+                if message is not None:
+                    return message, reader.cipher
+        except Rejected as refused:
+            self._on_rejected(refused)
+            raise
+        finally:
+            self._buffered -= buffered
+
+
+async def connect(to: Address) -> socket.socket:
+    """Connect to a numeric address, or to the first address of a host name that accepts. Raises OSError on failure."""
+    loop = asyncio.get_running_loop()
+    try:
+        candidates: list[tuple[int, Any]] = [(_family_of(to[0]), to)]
+    except ValueError:
+        resolved = await loop.getaddrinfo(*to, type=socket.SOCK_STREAM)
+        candidates = [(family, address) for family, _, _, _, address in resolved]
+    error = OSError(errno.EHOSTUNREACH, "no address")
+    for family, address in candidates:
+        connection = socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+        try:
+            await loop.sock_connect(connection, address)
+            return connection
+        except OSError as failure:
+            connection.close()
+            error = failure
+        except BaseException:
+            connection.close()
+            raise
+    raise error
+
+
+def _family_of(address: str) -> socket.AddressFamily:
     """Return AF_INET or AF_INET6. Raises ValueError if the address is not numeric."""
     version = ipaddress.ip_address(address.partition("%")[0]).version
     return socket.AF_INET if version == 4 else socket.AF_INET6
@@ -45,7 +133,7 @@ def open_pair(address: Address, *, freebind: bool = False) -> tuple[socket.socke
 
 
 def _bind_socket(kind: socket.SocketKind, address: Address, freebind: bool) -> socket.socket:
-    family = family_of(address[0])
+    family = _family_of(address[0])
     sock = socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
         if kind == socket.SOCK_STREAM:

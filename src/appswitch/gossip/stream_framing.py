@@ -15,7 +15,7 @@ from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import OVERHEAD, SealingKeys
 from appswitch.gossip.wire import Fields, Kind, MemberEntry, Message, PushPull, QueryStep, SyncData, UserData, malformed
 
-_SEALED_HEADER = 5
+_SEALED_HEADER = 5  # the type byte and a 4-byte length
 _MAX_COUNT = (1 << 31) - 1
 _MAX_FIELDS = 64  # in a map; more than any message has
 
@@ -32,13 +32,13 @@ def seal(message: bytes, label: bytes, keys: SealingKeys | None, cipher: AESGCM 
 class Reader:
     """Parses one message from the bytes of a connection."""
 
-    def __init__(self, label: bytes, keys: SealingKeys | None, limit: int, members: int) -> None:
-        """`limit` bounds the message's bytes, compressed or not. `members` bounds the entries of a push/pull."""
+    def __init__(self, label: bytes, keys: SealingKeys | None, limit: int, max_members: int) -> None:
+        """`limit` bounds the message's bytes, compressed or not. `max_members` applies to a member list."""
         self._header = envelope.label_header(label)
         self._label = label
         self._keys = keys
         self._limit = limit
-        self._members = members
+        self._max_members = max_members
         self._buffer = bytearray()
         self._body: _BodyParser | None = None
         #: The key that decrypted the message.
@@ -49,14 +49,15 @@ class Reader:
         if self._body is not None:
             return self._body.feed(data)
         self._buffer += data
-        header = self._header or b""
-        if not header.startswith(self._buffer[: len(header)]) or (not header and self._buffer[:1] == b"\xf4"):
+        header = self._header
+        has_unexpected_label = not header and self._buffer[:1] == bytes([Kind.LABEL])
+        if has_unexpected_label or not header.startswith(self._buffer[: len(header)]):
             raise Rejected("foreign_cluster", "a stream without this cluster's label")
         available = len(self._buffer) - len(header)
         if available < 1:
             return None
         if self._keys is None:
-            self._body = _BodyParser(self._limit, self._members)
+            self._body = _BodyParser(self._limit, self._max_members)
             return self._body.feed(bytes(self._buffer[len(header) :]))
         return self._read_sealed(self._keys, len(header), available)
 
@@ -73,12 +74,12 @@ class Reader:
         if available < _SEALED_HEADER + length:
             return None
         plain, self.cipher = keys.open_with_key(bytes(self._buffer[start : start + length]), head + self._label)
-        return _parse_complete(plain, self._limit, self._members)
+        return _parse_complete(plain, self._limit, self._max_members)
 
 
-def _parse_complete(message: bytes, limit: int, members: int, compressed: bool = False) -> Message:
+def _parse_complete(message: bytes, limit: int, max_members: int, compressed: bool = False) -> Message:
     """Parse a complete plaintext message. Raises Rejected if it is truncated."""
-    parsed = _BodyParser(limit, members, compressed).feed(message)
+    parsed = _BodyParser(limit, max_members, compressed).feed(message)
     if parsed is None:
         raise malformed("a message that is cut off")
     return parsed
@@ -87,9 +88,9 @@ def _parse_complete(message: bytes, limit: int, members: int, compressed: bool =
 class _BodyParser:
     """Parses a plaintext message: a type byte, msgpack maps, maybe raw bytes. Its generators yield for more input."""
 
-    def __init__(self, limit: int, members: int, compressed: bool = False) -> None:
+    def __init__(self, limit: int, max_members: int, compressed: bool = False) -> None:
         self._limit = limit
-        self._members = members
+        self._max_members = max_members
         self._compressed = compressed  # nested compression is not allowed
         self._fed = 0
         self._unpacker = msgpack.Unpacker(
@@ -130,16 +131,16 @@ class _BodyParser:
             return (SyncData if kind == Kind.EXCHANGE else QueryStep)((yield from self._octets(length)))
         if kind == Kind.COMPRESS and not self._compressed:
             fields = yield from self._map()
-            return _parse_complete(envelope.expand_fields(fields, self._limit), self._limit, self._members, True)
+            return _parse_complete(envelope.expand_fields(fields, self._limit), self._limit, self._max_members, True)
         if kind in (Kind.PING, Kind.ACK, Kind.ERROR):
-            return wire.read(kind, (yield from self._map()))
+            return wire.READERS[kind]((yield from self._map()))
         raise malformed(f"message type {kind} is not allowed in a stream")
 
     def _push_pull(self) -> Generator[None, None, PushPull]:
         head = yield from self._map()
         count = head.number(b"Nodes", _MAX_COUNT)
-        if count > self._members:
-            raise Rejected("full", f"the cluster has {count} members, and the limit is {self._members}")
+        if count > self._max_members:
+            raise Rejected("full", f"the cluster has {count} members, and the limit is {self._max_members}")
         length = head.number(b"UserStateLen", self._limit)
         members: list[MemberEntry] = []
         for _ in range(count):

@@ -7,12 +7,13 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
-from appswitch.gossip import stream_framing, sync_messages, wire
+from appswitch.gossip import stream_framing, sync_messages, tags, wire
 from appswitch.gossip.effect import MergeState, Stream, UserMessage
-from appswitch.gossip.member import MemberState
+from appswitch.gossip.member import MemberRecord, MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober
@@ -22,42 +23,34 @@ from appswitch.gossip.sync import Sync, SyncRequest
 from appswitch.gossip.wire import Ack, ErrorMessage, Message, Ping, PushPull, SyncData, UserData
 
 
+@dataclass(eq=False, repr=False)
 class TcpExchanges:
     """Starts and answers TCP exchanges, and tracks the pending ones. The resulting effects go to the outbox."""
 
-    def __init__(
-        self,
-        settings: NodeSettings,
-        roster: Roster,
-        outbox: Outbox,
-        prober: Prober,
-        sync: Sync | None,
-        rng: random.Random,
-        count: Callable[[str, int], None],
-        local_state: Callable[[bool], bytes],
-        is_addressed_to_us: Callable[[str], bool],
-    ) -> None:
-        """`is_addressed_to_us` returns whether a ping for a name is meant for this member."""
-        self._roster, self._outbox, self._prober, self._sync = roster, outbox, prober, sync
-        self._label, self._keys = outbox.envelope.label, outbox.envelope.keys
-        self._limits, self._timeout = settings.limits, settings.timings.stream_timeout
-        self._rng, self._count, self._local_state, self._is_addressed_to_us = (
-            rng,
-            count,
-            local_state,
-            is_addressed_to_us,
-        )
+    _settings: NodeSettings
+    _roster: Roster
+    _outbox: Outbox
+    _prober: Prober
+    _sync: Sync | None  # None if only full states are exchanged
+    _rng: random.Random
+    _count: Callable[[str, int], None]
+    _local_state: Callable[[bool], bytes]  # the application's state; the argument is true for a join
+    _is_addressed_to_us: Callable[[str], bool]  # whether a ping for this name is meant for this member
+
+    def __post_init__(self) -> None:
+        self._label, self._keys = self._outbox.envelope.label, self._outbox.envelope.keys
+        self._limits, self._timeout = self._settings.limits, self._settings.timings.stream_timeout
         #: Pending exchanges by id: the sequence number of a ping, None for a push/pull, or the request of a sync.
         self._pending: dict[int, int | SyncRequest | None] = {}
         self._last_id = 0
-        self._last_served_seq = -1
+        self._last_served_seq: int | None = None  # of the last ping that this member answered
 
     def reader(self) -> stream_framing.Reader:
         """Return a parser for one connection. Pass the errors that it raises to `refuse`."""
         return stream_framing.Reader(self._label, self._keys, self._limits.stream, self._limits.members)
 
     def refuse(self, refused: Rejected) -> None:
-        """Count an error that a `reader` raised."""
+        """Count input that was rejected."""
         self._count("gossip_" + refused.reason, 1)
 
     def push_pull(self, to: Address, join: bool, now: float) -> Stream:
@@ -71,8 +64,8 @@ class TcpExchanges:
         record = self._roster.records.get(name)
         if record is None:
             return None
-        if self._sync is None or not sync_messages.is_supported(record.meta):
-            return self.push_pull(record.endpoint, False, now)
+        if self._sync is None or not tags.includes(record.meta, sync_messages.TAG):
+            return self.push_pull(record.endpoint, join=False, now=now)
         self._count("gossip_compared", 1)
         return self._start_request(self._sync.compare(record.endpoint), now)
 
@@ -81,13 +74,13 @@ class TcpExchanges:
         record = self._roster.records.get(name)
         if record is None:
             return None
-        if self._sync is None or not sync_messages.is_supported(record.meta):
-            return self.push_pull(record.endpoint, False, now)
+        if self._sync is None or not tags.includes(record.meta, sync_messages.TAG):
+            return self.push_pull(record.endpoint, join=False, now=now)
         return self._start_request(self._sync.fetch(record.endpoint, wanted), now)
 
     def _start_request(self, request: SyncRequest, now: float) -> Stream:
         if request.question is None:
-            return self.push_pull(request.to, False, now)
+            return self.push_pull(request.to, join=False, now=now)
         message = SyncData(sync_messages.encode(request.question))
         return self._stream(request.to, message, request, now + self._timeout)
 
@@ -109,7 +102,7 @@ class TcpExchanges:
             case UserData(payload):
                 self._outbox.effects.append(UserMessage(payload))
             case SyncData(body) if self._sync is not None:
-                answer = SyncData(self._sync.answer(body, now))
+                answer = SyncData(sync_messages.encode(self._sync.answer(body, now)))
             case _:
                 raise wire.malformed("a message that does not begin an exchange")
         return None if answer is None else self.seal(answer, cipher)
@@ -154,7 +147,7 @@ class TcpExchanges:
     def is_rival(self, asked: Stream, answer: Message) -> bool:
         """Return whether another member answered `ask_rival`. An old address of ours may lead back to ourselves."""
         seq = self._pending[asked.id]
-        return isinstance(answer, Ack) and answer.seq == seq != self._last_served_seq
+        return isinstance(answer, Ack) and answer.seq == seq and seq != self._last_served_seq
 
     def ping(self, to: Address, ping: Ping, deadline: float) -> Stream:
         return self._stream(to, ping, ping.seq, deadline)

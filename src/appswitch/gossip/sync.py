@@ -13,26 +13,16 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Protocol
 
+from appswitch.gossip import sync_messages
 from appswitch.gossip.digest import SALT_SIZE, Comparison, NodeAnswer, Tree, VersionedItem
 from appswitch.gossip.effect import MergeState, PeerVersions
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.settings import Address, GossipLimits
-from appswitch.gossip.sync_messages import (
-    MAX_FETCH,
-    Compare,
-    Compared,
-    Fetch,
-    Fetched,
-    Swap,
-    Swapped,
-    SyncMessage,
-    decode,
-    encode,
-)
+from appswitch.gossip.sync_messages import Compare, Compared, Fetch, Fetched, Swap, Swapped, SyncMessage
 from appswitch.gossip.wire import malformed
 
-_MEMBER, _DELEGATE = 0, 1
+_MEMBER, _DELEGATE = 0, 1  # the realms (namespaces) of the tree's items
 _VERSION = struct.Struct("!IB")  # incarnation, state
 
 
@@ -58,18 +48,15 @@ class SyncRequest:
     comparison: Comparison | None = None
 
 
+@dataclass(eq=False, repr=False)
 class Sync:
     """Both sides of a sync. Methods raise Rejected if the peer's message is invalid."""
 
-    def __init__(
-        self, roster: Roster, outbox: Outbox, versioned_state: VersionedState, rng: random.Random, limits: GossipLimits
-    ) -> None:
-        self._roster = roster
-        self._outbox = outbox
-        self._versioned_state = versioned_state
-        self._rng = rng
-        self._max_items = 2 * limits.members
-        self._max_state_size = limits.stream
+    _roster: Roster
+    _outbox: Outbox
+    _versioned_state: VersionedState
+    _rng: random.Random
+    _limits: GossipLimits
 
     # The initiator
 
@@ -81,8 +68,8 @@ class Sync:
 
     def fetch(self, to: Address, wanted: Mapping[str, bytes]) -> SyncRequest:
         """Request the delegate's state that is newer than these versions. Raises ValueError for more than 256."""
-        if len(wanted) > MAX_FETCH:
-            raise ValueError(f"a fetch of {len(wanted)}: at most {MAX_FETCH}")
+        if len(wanted) > sync_messages.MAX_FETCH:
+            raise ValueError(f"a fetch of {len(wanted)}: at most {sync_messages.MAX_FETCH}")
         return SyncRequest(to, Fetch(wanted))
 
     def on_answer(self, request: SyncRequest, answer: bytes, now: float) -> SyncRequest | None:
@@ -108,50 +95,44 @@ class Sync:
         if question := comparison.question():
             return SyncRequest(to, Compare(salt, tuple(question)), comparison)
         names = [name for realm, name in comparison.differing if realm == _MEMBER]
-        ours: dict[str, bytes] = {}
-        theirs: dict[str, bytes] = {}
-        for (realm, name), (our_version, their_version) in comparison.differing.items():
-            if realm == _DELEGATE:
-                ours |= {name: our_version} if our_version is not None else {}
-                theirs |= {name: their_version} if their_version is not None else {}
+        delegate_items = {name: pair for (realm, name), pair in comparison.differing.items() if realm == _DELEGATE}
+        ours = {name: version for name, (version, _) in delegate_items.items() if version is not None}
+        theirs = {name: version for name, (_, version) in delegate_items.items() if version is not None}
         self._report_versions(theirs)
         if names or ours:
-            return SyncRequest(to, Swap(self._roster.known(names), tuple(names), ours))
+            return SyncRequest(to, Swap(self._roster.entries(names), tuple(names), ours))
         return None
 
     # The responder
 
-    def answer(self, question: bytes, now: float) -> bytes:
+    def answer(self, question: bytes, now: float) -> SyncMessage:
         match self._decode(question):
             case Compare(salt, nodes):
                 tree = self._tree(salt)
-                return encode(Compared(tuple(tree.answer(prefix, digest) for prefix, digest in nodes)))
+                return Compared(tuple(tree.answer(prefix, digest) for prefix, digest in nodes))
             case Swap(members, wanted, versions):
                 self._roster.check_versions(members)
                 self._roster.merge(members, now)
                 self._report_versions(versions)
-                return encode(Swapped(self._roster.known(wanted)))
+                return Swapped(self._roster.entries(wanted))
             case Fetch(wanted):
                 self._report_versions(wanted)
-                return encode(Fetched(self._versioned_state.part(wanted)))
+                return Fetched(self._versioned_state.part(wanted))
             case _:
                 raise malformed("an answer to nothing")
 
     def _decode(self, data: bytes) -> SyncMessage:
-        return decode(data, self._max_items, self._max_state_size)
+        return sync_messages.decode(data, max_items=2 * self._limits.members, max_state_size=self._limits.stream)
 
     def _report_versions(self, versions: Mapping[str, bytes]) -> None:
         if versions:
             self._outbox.effects.append(PeerVersions(versions))
 
     def _tree(self, salt: bytes) -> Tree:
-        return Tree(salt, [*self._member_items(), *self._delegate_items()])
-
-    def _member_items(self) -> Iterable[VersionedItem]:
-        for record in self._roster.records.values():
-            if record.reachable:
-                yield VersionedItem(_MEMBER, record.name, _VERSION.pack(record.incarnation, record.state))
-
-    def _delegate_items(self) -> Iterable[VersionedItem]:
-        for name, version in self._versioned_state.versions().items():
-            yield VersionedItem(_DELEGATE, name, version)
+        members = [
+            VersionedItem(_MEMBER, record.name, _VERSION.pack(record.incarnation, record.state))
+            for record in self._roster.records.values()
+            if record.reachable
+        ]
+        parts = [VersionedItem(_DELEGATE, name, version) for name, version in self._versioned_state.versions().items()]
+        return Tree(salt, members + parts)

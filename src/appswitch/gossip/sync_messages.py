@@ -11,7 +11,8 @@ whose metadata has `TAG`. All are msgpack arrays, in the old specification like 
     fetch     5, [[name, version], ...]                 send the delegate's state that is newer
     fetched   6, state
 
-A member is [name, address, port, meta, incarnation, state, versions], as in a push/pull.
+A member is [name, address, port, meta, incarnation, state, versions], as in a push/pull (a full state exchange). The
+*delegate* is the application that uses the gossip.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from typing import Any, TypeVar
 
 import msgpack
 
-from appswitch.gossip import tags, wire
+from appswitch.gossip import wire
 from appswitch.gossip.digest import DEPTH, DIGEST_SIZE, MAX_NODES, SALT_SIZE, NodeAnswer, VersionedItem
 from appswitch.gossip.refused import Rejected
 from appswitch.gossip.wire import Fields, MemberEntry, malformed
@@ -48,12 +49,6 @@ class _Kind(enum.IntEnum):
     SWAPPED = 4
     FETCH = 5
     FETCHED = 6
-
-
-def is_supported(meta: bytes) -> bool:
-    """Return whether the member with this metadata supports these messages."""
-    member_tags = tags.unpack(meta)
-    return all(member_tags.get(key) == value for key, value in TAG.items())
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,34 +108,25 @@ def _pack(value: Any) -> bytes:
 
 
 def _node(node: NodeAnswer) -> Any:
-    return node and [
-        (item.realm, item.name, item.version) if isinstance(item, VersionedItem) else item for item in node
-    ]
+    if node is None:
+        return None
+    return [(item.realm, item.name, item.version) if isinstance(item, VersionedItem) else item for item in node]
 
 
 def _member(entry: MemberEntry) -> list[object]:
-    alive = entry.alive
-    return [
-        alive.node,
-        alive.raw_address,
-        alive.port,
-        alive.meta,
-        alive.incarnation,
-        int(entry.state),
-        alive.versions,
-    ]
+    alive, state = entry.alive, int(entry.state)
+    return [alive.node, alive.raw_address, alive.port, alive.meta, alive.incarnation, state, alive.versions]
 
 
 def decode(data: bytes, max_items: int, max_state_size: int) -> SyncMessage:
     """Decode a message. Raises Rejected if it is invalid, or if its items or its state exceed the limits."""
     reader = _Reader(data, max_items, max_state_size)
     try:
-        message = reader.read_message()
+        return reader.read_message()
     except Rejected:
         raise
     except Exception as error:  # msgpack raises many unrelated types
         raise malformed(f"not msgpack: {error}") from None
-    return message
 
 
 class _Reader:

@@ -32,5 +32,10 @@ def unpack(meta: bytes) -> dict[str, str]:
     return {key: value for key, value in decoded.items() if _is_printable(key) and _is_printable(value)}
 
 
+def includes(meta: bytes, wanted: Mapping[str, str]) -> bool:
+    """Return whether the metadata has all of these tags."""
+    return wanted.items() <= unpack(meta).items()
+
+
 def _is_printable(text: object) -> bool:
     return isinstance(text, str) and text.isprintable()

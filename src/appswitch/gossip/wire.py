@@ -153,20 +153,9 @@ class QueryStep:
     body: bytes
 
 
-Message = (
-    Ping
-    | IndirectPing
-    | Ack
-    | Nack
-    | Suspect
-    | Dead
-    | Alive
-    | UserData
-    | ErrorMessage
-    | PushPull
-    | SyncData
-    | QueryStep
-)
+_ProbeMessage = Ping | IndirectPing | Ack | Nack
+_MembershipMessage = Suspect | Dead | Alive | PushPull
+Message = _ProbeMessage | _MembershipMessage | UserData | ErrorMessage | SyncData | QueryStep
 
 #: The versions assumed for a member that sends none: protocol 1 to 2, currently 2, and no delegate.
 OLD_VERSIONS = bytes([1, 2, 2, 0, 0, 0])
@@ -198,7 +187,7 @@ def _alive_fields(alive: Alive) -> dict[str, object]:
 
 
 def encode(message: Message) -> bytes:
-    """Encode a message. `UserData` gets its datagram form; for TCP, see `encode_stream_user`."""
+    """Encode a message. `UserData` gets its datagram form, without a length."""
     match message:
         case Ping(seq, node):
             return _pack(Kind.PING, {"SeqNo": seq, "Node": node})
@@ -207,10 +196,8 @@ def encode(message: Message) -> bytes:
         case UserData(payload):
             return bytes([Kind.USER]) + payload
         case IndirectPing(seq, target, port, node, nack):
-            return _pack(
-                Kind.INDIRECT_PING,
-                {"SeqNo": seq, "Target": pack_address(target), "Port": port, "Node": node, "Nack": nack},
-            )
+            fields = {"SeqNo": seq, "Target": pack_address(target), "Port": port, "Node": node, "Nack": nack}
+            return _pack(Kind.INDIRECT_PING, fields)
         case Nack(seq):
             return _pack(Kind.NACK, {"SeqNo": seq})
         case Suspect(incarnation, node, source):
@@ -227,11 +214,6 @@ def encode(message: Message) -> bytes:
             return _pack(Kind.EXCHANGE, {"Len": len(body)}) + body
         case QueryStep(body):
             return _pack(Kind.QUERY, {"Len": len(body)}) + body
-
-
-def encode_stream_user(payload: bytes) -> bytes:
-    """Encode a user message for TCP, where its length comes first."""
-    return _pack(Kind.USER, {"UserMsgLen": len(payload)}) + payload
 
 
 def _encode_push_pull(message: PushPull) -> bytes:
@@ -342,7 +324,8 @@ def _printable(text: bytes) -> str:
     return "".join(character if character.isprintable() else "?" for character in text.decode(errors="replace")[:200])
 
 
-_READERS: dict[int, Callable[[Fields], Message]] = {
+#: Builds each type of message that consists of just one map.
+READERS: dict[int, Callable[[Fields], Message]] = {
     Kind.PING: lambda fields: Ping(fields.seq(), fields.name(b"Node", empty=True)),
     Kind.INDIRECT_PING: lambda fields: IndirectPing(
         fields.seq(),
@@ -360,20 +343,12 @@ _READERS: dict[int, Callable[[Fields], Message]] = {
 }
 
 
-def read(kind: int, fields: Fields) -> Message:
-    """Build the message of this type from its map."""
-    reader = _READERS.get(kind)
-    if reader is None:
-        raise malformed(f"message type {kind} is not allowed here")
-    return reader(fields)
-
-
 def decode(message: bytes) -> Message:
     """Decode one message of a datagram, after all framing has been removed. Raises Rejected if it is malformed."""
     if not message:
         raise malformed("an empty message")
     if message[0] == Kind.USER:
         return UserData(message[1:])
-    if message[0] not in _READERS:
+    if message[0] not in READERS:
         raise malformed(f"message type {message[0]} is not allowed here")
-    return read(message[0], unpack(message[1:]))
+    return READERS[message[0]](unpack(message[1:]))

@@ -3,7 +3,8 @@
 It is a PROXY header with four custom fields: the proof, which names the target (instance, epoch) and the writer
 (sender, counter, key); the client's tags; its other attributes, which earlier versions neither write nor read; and
 last, an HMAC of all preceding bytes. Replays are detected without clocks: the server's host chooses a random epoch when
-it opens the listener, and remembers the counters that it has seen since.
+it opens the listener, and remembers the counters that it has seen since. An *instance* is one listener of a service, and
+its *row* is its entry in the service table. A `Party` describes the client to the policy.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ EPOCH_SIZE = SENDER_SIZE = 8
 _PROOF, _TAGS, _MAC, _PARTY = 0xE0, 0xE1, 0xE2, 0xE3
 _PROOF_VALUE = struct.Struct("!Q8s8sQ4s")
 _PROOF_FIELD = struct.Struct("!BHQ8s8sQ4s")
-_MAC_HEAD = proxy2.field(_MAC, bytes(MAC_SIZE))[:-MAC_SIZE]
+_EMPTY_MAC_FIELD = proxy2.field(_MAC, bytes(MAC_SIZE))
 _MAX_EPOCHS = 10_000
 
 
@@ -78,10 +79,8 @@ class Sender:
             self._counters.clear()  # with a new sender id, all counters can restart
             self._id = self._random(SENDER_SIZE)
         self._counters[row.epoch] = count
-        return encode(
-            Header(client, client_port, server, server_port, tags, row.instance, row.epoch, self._id, count, party),
-            ring,
-        )
+        header = Header(client, client_port, server, server_port, tags, row.instance, row.epoch, self._id, count, party)
+        return encode(header, ring)
 
 
 def encode(header: Header, ring: KeyRing) -> bytes:
@@ -90,14 +89,8 @@ def encode(header: Header, ring: KeyRing) -> bytes:
     key = ring.first
     proof = _PROOF_FIELD.pack(_PROOF, _PROOF_VALUE.size, instance, epoch, sender, counter, key.id)
     party_field = b"" if party is None else proxy2.field(_PARTY, party_bytes(party))
-    mac_placeholder = bytes(MAC_SIZE)
-    data = proxy2.encode(
-        client,
-        client_port,
-        server,
-        server_port,
-        b"".join((proof, _tags_field(tags), party_field, _MAC_HEAD, mac_placeholder)),
-    )[:-MAC_SIZE]
+    fields = b"".join((proof, _tags_field(tags), party_field, _EMPTY_MAC_FIELD))
+    data = proxy2.encode(client, client_port, server, server_port, fields)[:-MAC_SIZE]
     return data + key.mac(data)
 
 
@@ -119,7 +112,8 @@ def pattern(
 def verify(data: bytes, ring: KeyRing, row: Service, windows: Windows, sandbox: Sandbox | None = None) -> Header:
     """Verify and return the header at the start of `data`, for the instance `row`. Raises HeaderRefused.
 
-    It is recorded in `windows`, the replay windows of the row's epoch. `sandbox` has a container's engine addresses.
+    It is recorded in `windows`, the replay windows of the row's epoch. If the server is a container, `sandbox` has the
+    addresses that its container engine gave it.
     """
     client, client_port, server, server_port, fields = proxy2.decode(data)
     proof = tags = party_value = None

@@ -1,11 +1,11 @@
-"""Encodes and verifies the UDP datagrams between hosts' relays: virtual addresses, client identity and an HMAC. Pure.
+"""Encodes and verifies the UDP datagrams between hosts' relays: virtual addresses, client identity and an HMAC.
 
     version, kind, traffic class    1 byte each
     key                             4: the id of the HMAC's key
     proof                           16: HMAC-SHA256 of everything else, including the payload
-    to, sender, counter             8 each: the incarnations of the receiving and the sending relay, and a sequence
-                                    number for that pair
-    instance                        8: from the service's row; 0 in replies and in ASK
+    to, sender, counter             8 each: the incarnations (random ids of one run) of the receiving and the sending
+                                    relay, and a sequence number for that pair
+    instance                        8: the id of the service's receiving socket; 0 in replies and in ASK
     source, destination             16 each, as in the table
     ports                           2 each
     tags                            a length of 2 bytes, then the client's tags, in datagrams from the client

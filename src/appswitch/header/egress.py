@@ -1,4 +1,4 @@
-"""The handshake of a TCP connection through an egress gateway, which connects programs to the outside. Pure.
+"""The handshake of a TCP connection through an egress gateway, which connects programs to the outside. No I/O.
 
 The client's host sends the usual header (connection.py) with the real destination as the server, and then one byte:
 BLOCKING or NONBLOCKING. The gateway replies with ACKNOWLEDGED immediately, and with an errno when it knows the outcome.
@@ -16,6 +16,7 @@ from appswitch.model.service import PeerEndpoint, Service
 BLOCKING, NONBLOCKING = b"\0", b"\1"
 #: Seconds that a non-blocking connect() waits for a destination.
 NONBLOCKING_WAIT = 3.0
+#: A reply code that is no errno.
 ACKNOWLEDGED = 255
 MAX_REPLY = 2 + 255
 
@@ -29,7 +30,7 @@ class GatewayReply(NamedTuple):
 
 
 def row(gateway: PeerEndpoint, destination: bytes, port: int) -> Service:
-    """Return a stand-in service row, because a header needs one. Only its address, ports and `epoch` matter."""
+    """Return a stand-in service row for a header: only its address, ports and `epoch` (the replay guard) matter."""
     return Service(
         destination, port, 0, 0, None, (), ANY, True, "", gateway.address, "", "", 0, 0, 0, epoch=gateway.life
     )

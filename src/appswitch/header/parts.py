@@ -17,6 +17,7 @@ from appswitch.model.identity import MAX_TAGS_SIZE
 
 #: The maximum number of parts that wait for their other half, for all senders together, and their timeout in seconds.
 MAX_WAITING, TIMEOUT = 64, 1.0
+#: The payload that fits even with the longest tags and client attributes (which have a 2-byte length).
 _ALWAYS_FITS = MAX_SIZE - HEADER_SIZE - MAX_TAGS_SIZE - 2 - MAX_PARTY_SIZE
 
 

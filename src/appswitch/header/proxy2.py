@@ -17,7 +17,8 @@ FIXED = struct.Struct("!12sBBH")
 #: The maximum size of a header. It limits what an unauthenticated peer can make us buffer.
 MAX_SIZE = 2048
 
-_PROXY, _TCP4, _TCP6 = 0x21, 0x11, 0x21
+_PROXY = 0x21  # version 2, command PROXY
+_TCP4, _TCP6, _FAMILY_OFFSET = 0x11, 0x21, 13
 _V4 = struct.Struct("!4s4sHH")
 _V6 = struct.Struct("!16s16sHH")
 _TLV = struct.Struct("!BH")
@@ -77,7 +78,7 @@ def decode(data: bytes) -> ProxyHeader:
         raise Truncated(end)
     offset = FIXED.size
     try:
-        if data[13] == _TCP4:
+        if data[_FAMILY_OFFSET] == _TCP4:
             client, server, client_port, server_port = _V4.unpack_from(data[:end], offset)
             client, server = MAPPED + client, MAPPED + server
             offset += _V4.size

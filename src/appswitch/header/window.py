@@ -85,7 +85,6 @@ class Windows:
     @staticmethod
     def _slot(memory: memoryview, number: int) -> tuple[memoryview, memoryview]:
         """Return the memory of a sender's id, and of its window."""
-        offset = _COUNT.size + number * (_SENDER_SIZE + _WINDOW_BYTES)
-        return memory[offset : offset + _SENDER_SIZE], memory[
-            offset + _SENDER_SIZE : offset + _SENDER_SIZE + _WINDOW_BYTES
-        ]
+        start = _COUNT.size + number * (_SENDER_SIZE + _WINDOW_BYTES)
+        slot = memory[start : start + _SENDER_SIZE + _WINDOW_BYTES]
+        return slot[:_SENDER_SIZE], slot[_SENDER_SIZE:]

@@ -157,7 +157,7 @@ class Careless(Replica):
             self._apply(state, part)
             state.epoch, state.seq = epoch, seq
             if state.alive:
-                effects._write(host, dict(part))
+                effects.add_rows(host, dict(part))
         return effects
 
 

@@ -11,9 +11,8 @@ from hypothesis.stateful import RuleBasedStateMachine, invariant, rule
 
 from appswitch.gossip.broadcasts import Broadcasts, transmit_limit
 from appswitch.gossip.core import push_pull_scale
-from appswitch.gossip.health import LocalHealth
+from appswitch.gossip.lifeguard import LocalHealth, Suspicion
 from appswitch.gossip.settings import LAN
-from appswitch.gossip.suspicion_timeout import Suspicion
 
 LIMIT, OVERHEAD = 3, 2
 MOST, MOST_OCTETS = 12, 400

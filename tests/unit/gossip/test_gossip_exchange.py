@@ -12,12 +12,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from .messages import COUNTERS
 from appswitch.gossip import sync_messages, tags, wire
 from appswitch.gossip.core import Core
 from appswitch.gossip.digest import DEPTH, MAX_NODES, SALT_SIZE, VersionedItem
 from appswitch.gossip.effect import Effect, MergeState, PeerVersions, Stream
 from appswitch.gossip.member import MemberState
-from appswitch.gossip.refused import COUNTERS, Rejected
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.settings import NodeSettings
 from appswitch.gossip.sync_messages import MAX_FETCH, Compare, Compared, Fetch, Fetched, Swap, Swapped, SyncMessage
 from appswitch.gossip.wire import MemberEntry, PushPull, SyncData

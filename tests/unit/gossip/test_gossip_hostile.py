@@ -8,12 +8,12 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from .messages import COUNTERS
 from appswitch.gossip import wire
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import MemberChanged, SendDatagram
 from appswitch.gossip.envelope import Envelope, make_compound
 from appswitch.gossip.member import MemberEvent
-from appswitch.gossip.refused import COUNTERS
 from appswitch.gossip.settings import LAN, GossipLimits, NodeSettings
 from appswitch.gossip.wire import Message
 
@@ -231,7 +231,7 @@ def test_the_health_of_a_member_whose_helpers_are_silent_too() -> None:
     scores = []
     for _ in range(2000):
         ours.tick(ours.due())
-        scores.append(ours.health)
+        scores.append(ours._health.score)
     assert scores[0] == 0
     assert max(scores) == 7
 

@@ -7,8 +7,9 @@ from dataclasses import replace
 
 import pytest
 
+from .messages import COUNTERS
 from appswitch.gossip.member import MemberEvent, MemberState
-from appswitch.gossip.refused import COUNTERS, GossipRefused
+from appswitch.gossip.refused import GossipRefused
 from appswitch.gossip.settings import LOCAL, GossipLimits
 from appswitch.switch.router import joining
 from appswitch.table.counters import DESCRIPTIONS
@@ -53,7 +54,7 @@ def test_a_broadcast_reaches_all_members_and_a_message_only_one() -> None:
             await until(lambda: b"only b" in peers[1].notes.messages, "the message")
             assert b"only b" not in peers[2].notes.messages
             with pytest.raises(ValueError):
-                peers[0].broadcast(bytes(peers[0].payload_limit + 1))
+                peers[0].broadcast(bytes(peers[0]._core.payload_limit + 1))
 
     run(scene())
 
@@ -90,7 +91,7 @@ def test_strangers_are_refused_with_a_counted_reason(change: dict[str, object], 
             with pytest.raises(GossipRefused) as refusal:
                 await b.join([a.where])
             if reason != "gossip_incompatible":
-                assert "other cluster" in refusal.value.reason or "another key" in refusal.value.reason
+                assert "other cluster" in str(refusal.value) or "another key" in str(refusal.value)
             assert a.notes.counts[reason] == 1
             assert alive(a) == {"a"}
             assert alive(b) == {"b"}
@@ -291,4 +292,4 @@ def test_a_port_that_is_taken_is_an_error_and_leaves_nothing_open() -> None:
 
 
 def test_every_counter_of_the_gossip_is_one_of_the_switch() -> None:
-    assert COUNTERS.keys() <= DESCRIPTIONS.keys()
+    assert COUNTERS <= DESCRIPTIONS.keys()

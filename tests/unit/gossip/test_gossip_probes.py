@@ -32,7 +32,7 @@ def test_the_steps_of_a_probe_that_has_no_answer() -> None:
     assert alone.core.member(ping.node).state == MemberState.ALIVE  # type: ignore[union-attr]
     alone.run(began + LAN.probe_interval)
     assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
-    assert alone.core.health == 3, "three helpers did not say that they had no answer"
+    assert alone.core._health.score == 3, "three helpers did not say that they had no answer"
 
 
 def test_an_ack_ends_the_probe_even_if_late() -> None:
@@ -42,7 +42,7 @@ def test_an_ack_ends_the_probe_even_if_late() -> None:
         began, ping = alone.begin()
         alone.run(began + wait)
         alone.hear(Ack(ping.seq), 0)
-        assert alone.core.health == 0
+        assert alone.core._health.score == 0
         alone.run(began + LAN.probe_interval - 0.001)
         assert len({message.seq for _, _, message in alone.of(Ping)}) == 1, "the next waits for the next period"  # type: ignore[union-attr]
         alone.run(began + LAN.probe_interval + 0.001)
@@ -61,7 +61,7 @@ def test_nacks_from_all_helpers_end_the_probe() -> None:
             if helper == 2:
                 break
     assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
-    assert alone.core.health == 0, "those who were asked have answered: it is not our fault"
+    assert alone.core._health.score == 0, "those who were asked have answered: it is not our fault"
     assert [message for _, _, message in alone.of(Suspect)] == [Suspect(1, ping.node, "me")] * 3
 
 
@@ -108,7 +108,7 @@ def test_an_unhealthy_prober_waits_for_the_full_interval() -> None:
     assert alone.core.member(ping.node).state == MemberState.ALIVE  # type: ignore[union-attr]
     alone.run(began + 3 * LAN.probe_interval)
     assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
-    assert alone.core.health == 2
+    assert alone.core._health.score == 2
 
 
 def test_old_peers_are_asked_neither_by_tcp_nor_for_nacks() -> None:
@@ -118,7 +118,7 @@ def test_old_peers_are_asked_neither_by_tcp_nor_for_nacks() -> None:
     assert alone.streams == []
     assert not any(message.nack for _, _, message in alone.of(IndirectPing))  # type: ignore[union-attr]
     assert alone.core.member(ping.node).state == MemberState.SUSPECT  # type: ignore[union-attr]
-    assert alone.core.health == 1
+    assert alone.core._health.score == 1
 
 
 def test_a_delayed_prober_still_gives_its_helpers_their_full_timeout() -> None:
@@ -160,7 +160,7 @@ def test_a_death_does_not_worsen_the_probers_health() -> None:
         hosts = world.cluster(10)
         world.stop("n4")
         world.run(8)
-        return max(host.core.health for host in hosts if host.up)
+        return max(host.core._health.score for host in hosts if host.up)
 
     assert scores(LAN) == 0
     assert scores(replace(LAN, probe_timeout=0.6)) > 0

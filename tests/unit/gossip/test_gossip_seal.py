@@ -44,9 +44,10 @@ def test_opening_with_another_context_is_refused() -> None:
         ring.open(ring.seal(b"x", b"one"), b"other")
 
 
-def test_the_box_is_version_one_of_memberlists() -> None:
+def test_the_box_is_version_one_of_memberlists(monkeypatch: pytest.MonkeyPatch) -> None:
     """AES-128-GCM, key, nonce and text all zero: test case 2 of the GCM specification (McGrew, Viega, 2005)."""
-    box = SealingKeys([bytes(16)], nonce=lambda: bytes(12)).seal(bytes(16), b"")
+    monkeypatch.setattr("os.urandom", bytes)
+    box = SealingKeys([bytes(16)]).seal(bytes(16), b"")
     assert box.hex() == "01" + "00" * 12 + "0388dace60b6a392f328c2b971b2fe78" + "ab6e47d42cec13bdf53a67b21257bddf"
 
 

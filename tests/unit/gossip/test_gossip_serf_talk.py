@@ -9,8 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from .messages import COUNTERS
 from appswitch.gossip import serf
-from appswitch.gossip.refused import COUNTERS, Rejected
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.serf import (
     ACK,
     JOIN,
@@ -168,6 +169,11 @@ def test_keys_are_changed_as_serf_does() -> None:
         assert change(one, "install", bytes([number] * 16))["ok"]
     assert change(one, "install", bytes(32))["message"] == "too many keys"
     assert "encryption not enabled" in change(talk(), "install", NEW)["message"]
+
+
+def test_a_full_key_ring_accepts_a_key_that_it_already_has() -> None:
+    keys = [bytes([number] * 16) for number in range(serf.MAX_KEYS)]
+    assert change(talk(*keys), "install", keys[-1]) == {"ok": True, "rekeyed": [], "message": ""}
 
 
 def test_only_responses_are_relayed() -> None:

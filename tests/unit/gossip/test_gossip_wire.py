@@ -9,9 +9,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from .messages import COUNTERS
 from appswitch.gossip import envelope, lzw, stream_framing, wire
 from appswitch.gossip.envelope import Envelope, make_compound, split_compound
-from appswitch.gossip.refused import COUNTERS, Rejected
+from appswitch.gossip.refused import Rejected
 from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.wire import Message
 
@@ -71,7 +72,7 @@ def test_a_stream_that_is_cut_off_is_no_message(message: Message, keys: SealingK
 
 @given(st.binary(max_size=300))
 def test_a_user_message_on_a_stream_has_its_length(payload: bytes) -> None:
-    assert read(wire.encode_stream_user(payload)) == wire.UserData(payload)
+    assert read(wire._pack(wire.Kind.USER, {"UserMsgLen": len(payload)}) + payload) == wire.UserData(payload)
 
 
 @given(messages.push_pulls, rings)

@@ -1,20 +1,24 @@
 """Applies the cluster's key ring, the shared secrets that encrypt ("seal") packets between hosts, on this host.
 
 Gossip uses a new ring immediately. The supervisor (the parent process) saves it, passes it to the other processes, and
-confirms it. Only then does this host announce the ring to the others. A key may seal only a limited number of packets.
-The count so far is its *wear*, which the supervisor saves too; `KeyRenewal` replaces a key before the limit.
+confirms it. Only then does this host announce the ring to the others.
+
+A key may safely seal only a limited number of packets (cluster/key_usage.py), so the primary key is rotated before
+that. The old one stays in the ring for decryption, so that hosts that were down, and issued join tokens, still work.
 """
 
 from __future__ import annotations
 
+import asyncio
 import logging
+import random
 from collections.abc import Callable
 from typing import Any
 
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.cluster import keys
-from appswitch.cluster.key_usage import KeyUsage
+from appswitch.cluster.key_usage import LIMIT, RENEWAL, KeyUsage
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.ring import KeyRefused, Ring
 from appswitch.gossip.member import MemberState
@@ -22,7 +26,6 @@ from appswitch.gossip.node import Node
 from appswitch.model.event import of_keys
 from appswitch.switch.membership import Membership
 from appswitch.switch.router.key_changes import KeyChanges
-from appswitch.switch.router.key_renewal import KeyRenewal
 from appswitch.switch.router.members import Members
 from appswitch.switch.router.replication import Replication
 from appswitch.switch.router.secure.trust import Trust
@@ -30,9 +33,14 @@ from appswitch.table import events
 
 log = logging.getLogger("appswitch.router")
 
+#: Seconds between checks of the key's usage, and until a failed rotation is retried.
+_POLL_INTERVAL, _RETRY_INTERVAL = 1.0, 60.0
+#: All hosts reach the limit at about the same time. Each waits a random part of these seconds, so that one goes first.
+_MAX_JITTER = 5.0
+
 
 class ClusterKeys:
-    """Connects `KeyChanges` and `KeyRenewal` to gossip, to replication and, through `send`, to the supervisor."""
+    """Connects `KeyChanges` to gossip, to replication and, through `send`, to the supervisor."""
 
     def __init__(
         self,
@@ -42,23 +50,14 @@ class ClusterKeys:
         members: Members,
         replication: Replication,
         send: Callable[[Message], None],
-        is_isolated: Callable[[], bool],
     ) -> None:
         self._host, self._table_path, self._key_names = settings.name, table_path, settings.ring.names
-        self._mirror, self._replication, self._send = mirror, replication, send
+        self._mirror, self._members, self._replication, self._send = mirror, members, replication, send
         #: Set when gossip has started.
         self.node: Node | None = None
-        usage = KeyUsage(settings.wear)
-        self.changes = KeyChanges(settings.ring, self._apply, mirror.rings, members.all, usage)
-        self.renewal = KeyRenewal(
-            usage,
-            self.changes,
-            sealed=lambda: members.node.sealed,
-            hosts=lambda: sum(member.state != MemberState.LEFT for member in members.node.members()),
-            is_isolated=is_isolated,
-            save=lambda counts: send(messages.WearChanged(counts)),
-            broadcast=lambda key, count: replication.broadcast(mirror.set_key_usage(key, count)),
-        )
+        self._usage = KeyUsage(settings.wear)  # "wear" is the stored name of the packet counts
+        self._counted = 0  # how many of the packets that gossip has sealed are already in `_usage`
+        self.changes = KeyChanges(settings.ring, self._apply, mirror.rings, members.all, self._usage)
 
     def gossip_keys(self) -> tuple[bytes, ...]:
         """Derive the gossip's encryption keys from the ring's secrets."""
@@ -94,3 +93,53 @@ class ClusterKeys:
         if self.node is not None:
             self.node.set_keys(self.gossip_keys())
         self._send(messages.RingChanged(ring.document()))
+
+    # Automatic rotation
+
+    async def keep_rotating(self, is_isolated: Callable[[], bool]) -> None:
+        """Rotate the key whenever that is due. `is_isolated` tells if this host knows members but reaches none."""
+        loop = asyncio.get_running_loop()
+        next_try, grace_until = 0.0, loop.time() + _RETRY_INTERVAL
+        while True:
+            self._update_usage()
+            in_grace = is_isolated() and loop.time() < grace_until  # it may still find the others
+            if self._is_rotation_due() and loop.time() >= next_try and not in_grace:
+                await asyncio.sleep(random.uniform(0, _MAX_JITTER))
+                if self._is_rotation_due():
+                    await self._rotate(is_isolated=is_isolated())
+                next_try = loop.time() + _RETRY_INTERVAL
+            await asyncio.sleep(_POLL_INTERVAL)
+
+    def merge_usage(self, key: str, count: int) -> None:
+        if self.changes.ring.has(key):
+            self._usage.merge(key, count)
+
+    def _update_usage(self) -> None:
+        """Add the packets sealed since the last call, and save or broadcast the counts if that is due."""
+        ring, node = self.changes.ring, self._members.node
+        hosts = sum(member.state != MemberState.LEFT for member in node.members())
+        self._usage.add(ring.primary, node.sealed - self._counted, hosts)
+        self._counted = node.sealed
+        if (counts := self._usage.to_save(hosts)) is not None:
+            self._send(messages.WearChanged({name: count for name, count in counts.items() if ring.has(name)}))
+        if (count := self._usage.to_broadcast(ring.primary)) is not None:
+            self._replication.broadcast(self._mirror.set_key_usage(ring.primary, count))
+
+    def _is_rotation_due(self) -> bool:
+        return self._usage.count_of(self.changes.ring.primary) >= RENEWAL
+
+    async def _rotate(self, *, is_isolated: bool) -> None:
+        old_key = self.changes.ring.primary
+        try:
+            if is_isolated:
+                raise KeyRefused("no other host of the cluster is up")
+            await self.changes.renew()
+            log.info("key %s has reached its usage limit, and was rotated", old_key)
+        except KeyRefused as error:
+            log.warning(
+                "key %s has used %d %% of its encryption limit, and could not be rotated (%s): fix that, or "
+                "rotate it with `appswitch key add`, then `appswitch key use`",
+                old_key,
+                100 * self._usage.count_of(old_key) // LIMIT,
+                error,
+            )

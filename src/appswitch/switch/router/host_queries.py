@@ -15,11 +15,10 @@ from contextlib import closing, suppress
 
 from appswitch.control import wire
 from appswitch.control.paths import RunDir
-from appswitch.gossip import queries
-from appswitch.gossip.connections import StreamClosed
+from appswitch.gossip import queries, tags
 from appswitch.gossip.member import Member
 from appswitch.gossip.node import Node
-from appswitch.gossip.refused import Rejected
+from appswitch.gossip.sockets import STREAM_ERRORS
 from appswitch.switch import other_hosts
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.trust.signing import Untrusted
@@ -55,7 +54,7 @@ class HostQueries:
         """Send one request to `member` on behalf of the user `uid`. Return its reply, or an error reply."""
         if member is None or not member.reachable:
             return _unreachable_reply("it has failed or left: see `appswitch members`")
-        if not queries.is_supported(member.meta):
+        if not tags.includes(member.meta, queries.TAG):
             return _error_reply("its version does not answer other hosts: run the command there, or upgrade it")
         try:
             needs_admin = request.get("op") in other_hosts.ADMIN_OPERATIONS
@@ -71,7 +70,7 @@ class HostQueries:
             ):
                 address = member.address, member.port
                 return wire.decode(await self._node.queries.ask(address, payload, lambda: greeting.reschedule(None)))
-        except (OSError, StreamClosed, Rejected, wire.MalformedMessage):
+        except (*STREAM_ERRORS, wire.MalformedMessage):
             return _unreachable_reply("it does not answer: see `appswitch members`")
 
     async def answer(self, payload: bytes) -> bytes:
@@ -88,9 +87,8 @@ class HostQueries:
                     elif uid is not None and not await asyncio.to_thread(admits, self._run_dir.control, uid):
                         reason = f"its switch denies access to user {uid}"
                     else:
-                        return await self._forward_to_control(
-                            request | {other_hosts.ON_BEHALF: uid, "all_hosts": False}
-                        )
+                        forwarded = request | {other_hosts.ON_BEHALF: uid, "all_hosts": False}
+                        return await self._forward_to_control(forwarded)
                 case _:
                     reason = f"host {self._name} got a request that is not for it"
         except wire.MalformedMessage as error:

@@ -1,4 +1,7 @@
-"""Joins and rejoins the gossip cluster through *seeds* (members' addresses), and explains failures to the user."""
+"""Joins and rejoins the cluster through *seeds* (members' addresses), at startup and for `appswitch join`.
+
+A join is complete only when the cluster's policy is in force on this host, which `PolicyGate` awaits.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +11,25 @@ import errno
 import logging
 import random
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Coroutine, Iterator
+from dataclasses import dataclass
+from typing import Any
 
 from appswitch.gossip.node import Node
 from appswitch.gossip.refused import GossipRefused, NameTaken, TooLarge
+from appswitch.model import tunnel
+from appswitch.switch.membership import Address, Membership
+from appswitch.switch.router.members import Members
+from appswitch.switch.router.policy_gate import PolicyGate
+from appswitch.switch.router.replication import Replication
+from appswitch.switch.router.secure.member import SecureMember
 
 log = logging.getLogger("appswitch.router")
 
 #: Seconds for one attempt to join.
 JOIN_TIMEOUT = 8.0
+#: Seconds for a second attempt through the tunnel. WireGuard repeats a lost handshake after 5 s.
+_TUNNEL_RETRY_TIMEOUT = 6.0
 #: Seconds between attempts to reach former members: while this host is alone, and the limit of the backoff afterwards.
 RETRY_INTERVAL, MAX_RETRY_INTERVAL = 5.0, 60.0
 #: Seconds after which a host that has found some members stops looking for the rest.
@@ -31,7 +44,68 @@ class Unreachable(JoinError):
     """No member has answered."""
 
 
-async def join(node: Node, seeds: list[tuple[str, int]], name: str, timeout: float = JOIN_TIMEOUT) -> bool:
+@dataclass(eq=False, repr=False)
+class ClusterJoiner:
+    """The seeds of this host, and the steps to join through them."""
+
+    _settings: Membership
+    _members: Members
+    _replication: Replication
+    _gate: PolicyGate
+    _spawn: Callable[[Coroutine[Any, Any, object]], None]  # runs a coroutine in the background
+    seeds: list[Address]
+    #: Set if gossip runs inside the WireGuard tunnel of a secure cluster.
+    tunnel: SecureMember | None = None
+
+    def is_isolated(self) -> bool:
+        """Return whether this host knows of other members but reaches none."""
+        return bool(self.seeds) and not self._members.others()
+
+    async def join(self, seeds: list[Address], *, rejoin: bool) -> None:
+        """Join and await the policy, or raise JoinError. With `rejoin`, retry silent seeds in the background."""
+        started_at = asyncio.get_running_loop().time()
+        if self.tunnel:
+            seeds = self.tunnel.seeds()
+        try:
+            if await self._contact(seeds, retry=self.tunnel is not None and not rejoin):
+                self._replication.announce()
+                if (problem := await self._gate.require(started_at)) is not None:
+                    raise JoinError(f"a member must enforce the cluster's policy, but this host {problem}")
+        except Unreachable:
+            if not rejoin and self.tunnel:
+                port = tunnel.port_beside(self._settings.gossip_port)
+                raise JoinError(
+                    f"no member answers through the tunnel: allow UDP to port {port} of the hosts, and all input on "
+                    f"{tunnel.DEVICES}, then repeat this"
+                ) from None
+            if not rejoin:
+                raise
+            if new_seeds := [seed for seed in seeds if seed not in self.seeds]:
+                self.seeds = [*self.seeds, *new_seeds]
+                self._spawn(reconnect(self._members.node, new_seeds, self._replication.announce))
+
+    async def _contact(self, seeds: list[Address], *, retry: bool) -> bool:
+        """Try the seeds, twice with `retry`. Return False if this host is the only seed."""
+        try:
+            return await join(self._members.node, seeds, self._settings.name)
+        except Unreachable:
+            if not retry:
+                raise
+        return await join(self._members.node, seeds, self._settings.name, _TUNNEL_RETRY_TIMEOUT)
+
+    async def reconnect(self) -> None:
+        """Contact the members that this host knew before its restart, until gossip has found them all."""
+
+        def on_attempt() -> None:
+            self._members.lists_absent = True
+            self._gate.seeds_tried()
+            self._replication.announce()
+
+        await reconnect(self._members.node, self.seeds, on_attempt)
+        self._gate.seeds_tried()
+
+
+async def join(node: Node, seeds: list[Address], name: str, timeout: float = JOIN_TIMEOUT) -> bool:
     """Join through any seed as the host `name`, or raise JoinError. Return False if this host is the only seed."""
     own_address = (node.local.address, node.local.port)
     others = [seed for seed in seeds if seed != own_address]
@@ -46,10 +120,10 @@ async def join(node: Node, seeds: list[tuple[str, int]], name: str, timeout: flo
             f"the name {name} is taken by the host at {taken.address}: choose another with --node-name"
         ) from None
     except TooLarge as refused:
-        raise JoinError(f"this host cannot join: {refused.reason}") from None
+        raise JoinError(f"this host cannot join: {refused}") from None
     except GossipRefused as refused:
         raise JoinError(
-            f"the cluster rejected this host: {refused.reason}; print a new token there with `appswitch token`"
+            f"the cluster rejected this host: {refused}; print a new token there with `appswitch token`"
         ) from None
     except TimeoutError:
         answered = not is_alone(node)  # a silent seed uses up the timeout, even if others have answered
@@ -66,7 +140,7 @@ def is_alone(node: Node) -> bool:
     return not any(member.reachable and member.name != node.local.name for member in node.members())
 
 
-async def reconnect(node: Node, seeds: list[tuple[str, int]], on_attempt: Callable[[], None]) -> None:
+async def reconnect(node: Node, seeds: list[Address], on_attempt: Callable[[], None]) -> None:
     """Contact former members until gossip knows them all. Stopping at the first could leave the cluster split."""
     interval, deadline = RETRY_INTERVAL, time.monotonic() + RECONNECT_TIMEOUT
     while is_alone(node) or time.monotonic() < deadline:

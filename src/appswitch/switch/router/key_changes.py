@@ -9,6 +9,8 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
@@ -19,26 +21,19 @@ from appswitch.gossip.member import Member, MemberState
 
 #: Seconds to wait for all live hosts to confirm a change.
 CONFIRM_TIMEOUT = 10.0
+_STATE_NAMES = {MemberState.ALIVE: "alive", MemberState.SUSPECT: "suspect", MemberState.DEAD: "failed"}
 
 
+@dataclass(eq=False, repr=False)
 class KeyChanges:
-    """This host's key ring. `apply` is called to put a changed ring into use on this host.
+    """This host's key ring, and the commands that change it."""
 
-    `rings` has the ring that each host, including this one, has confirmed. `members` returns all known members, and
-    `usage` counts the packets that each key has encrypted.
-    """
-
-    def __init__(
-        self,
-        ring: Ring,
-        apply: Callable[[Ring], None],
-        rings: Mapping[str, Ring],
-        members: Callable[[], Iterable[Member]],
-        usage: KeyUsage,
-    ) -> None:
-        self.ring, self._usage = ring, usage
-        self._apply, self._rings, self._members = apply, rings, members
-        self._changed = asyncio.Event()
+    ring: Ring
+    _apply: Callable[[Ring], None]  # puts a changed ring into use on this host
+    _rings: Mapping[str, Ring]  # the ring that each host, including this one, has confirmed
+    _members: Callable[[], Iterable[Member]]
+    _usage: KeyUsage
+    _changed: asyncio.Event = field(default_factory=asyncio.Event)
 
     def merge_ring(self, ring: Ring) -> None:
         self._set(self.ring.merge(ring))
@@ -54,7 +49,7 @@ class KeyChanges:
             self._apply(ring)
 
     async def answer(self, action: str, key: str, *, force: bool) -> list[dict[str, Any]]:
-        """Perform `action`, wait for confirmations, and return `rows`. Raises KeyRefused, changing nothing, if unsafe.
+        """Perform `action`, wait for confirmations, and list the keys. An unsafe change raises KeyRefused.
 
         For "add", `key` is the secret in hex. For "use" and "remove", it is the key's name.
         """
@@ -63,9 +58,8 @@ class KeyChanges:
         elif action == "use":
             changed = self.ring.use(key)
             if not force:
-                self._refuse_if_lagging(
-                    "do not have the key yet", self._lagging_hosts(lambda ring: ring.has(key), alive=True)
-                )
+                lagging = self._lagging_hosts(lambda ring: ring.has(key), only_live=True)
+                self._refuse_if_lagging("do not have the key yet", lagging)
             self._set(changed)
         elif action == "remove":
             changed = self.ring.remove(key)
@@ -77,18 +71,18 @@ class KeyChanges:
         wanted = self.ring
 
         def unconfirmed_hosts() -> list[Member]:
-            return [] if action == "list" else self._lagging_hosts(lambda ring: ring.merge(wanted) == ring, alive=True)
+            if action == "list":
+                return []
+            return self._lagging_hosts(lambda ring: ring.merge(wanted) == ring, only_live=True)
 
-        try:
+        with suppress(TimeoutError):  # the rows name the hosts that did not confirm
             async with asyncio.timeout(CONFIRM_TIMEOUT):
                 while unconfirmed_hosts():
                     self._changed.clear()
                     await self._changed.wait()
-        except TimeoutError:
-            pass  # the rows name the hosts that did not confirm
         # A host that missed `use` or `remove` lacks no key, so `missing` does not show it.
         unconfirmed = [member.name for member in unconfirmed_hosts()]
-        return [row | {"unconfirmed": unconfirmed} if unconfirmed else row for row in self.rows()]
+        return [row | {"unconfirmed": unconfirmed} if unconfirmed else row for row in map(self._row, self.ring.names)]
 
     async def renew(self) -> None:
         """Make a newer key the primary, adding one if necessary. Raises KeyRefused if a live host lacks it."""
@@ -106,32 +100,24 @@ class KeyChanges:
             more = f" and {len(lagging) - 5} more" if len(lagging) > 5 else ""
             raise KeyRefused(f"hosts {problem}: {names}{more}; bring them back first, or skip them with --force")
 
-    def rows(self) -> list[dict[str, Any]]:
-        """Return a row for each key: its name, whether it is primary, its usage, and the hosts that lack it."""
+    def _row(self, name: str) -> dict[str, Any]:
+        """Return a key's row of `appswitch key list`."""
         hosts = sum(member.state != MemberState.LEFT for member in self._members())
-        rows = []
-        for name in self.ring.names:
-            missing = self._lagging_hosts(partial(Ring.has, name=name))
-            rows.append(
-                {
-                    "key": name,
-                    "primary": name == self.ring.primary,
-                    "worn": used_fraction(self._usage.count_of(name)),
-                    "hosts": hosts - len(missing),
-                    "of": hosts,
-                    "missing": [{"host": member.name, "state": _STATE_NAMES[member.state]} for member in missing],
-                }
-            )
-        return rows
+        missing = self._lagging_hosts(lambda ring: ring.has(name))
+        return {
+            "key": name,
+            "primary": name == self.ring.primary,
+            "worn": used_fraction(self._usage.count_of(name)),  # of the packets that a key may encrypt
+            "hosts": hosts - len(missing),
+            "of": hosts,
+            "missing": [{"host": member.name, "state": _STATE_NAMES[member.state]} for member in missing],
+        }
 
-    def _lagging_hosts(self, is_current: Callable[[Ring], bool], *, alive: bool = False) -> list[Member]:
-        """Return the hosts whose ring is unknown or fails `is_current`, among the `alive` or all that have not left."""
+    def _lagging_hosts(self, is_current: Callable[[Ring], bool], *, only_live: bool = False) -> list[Member]:
+        """Return the hosts whose ring is unknown or fails `is_current`. Hosts that have left never count."""
         return [
             member
             for member in self._members()
-            if (member.reachable if alive else member.state != MemberState.LEFT)
+            if (member.reachable if only_live else member.state != MemberState.LEFT)
             and not ((ring := self._rings.get(member.name)) is not None and is_current(ring))
         ]
-
-
-_STATE_NAMES = {MemberState.ALIVE: "alive", MemberState.SUSPECT: "suspect", MemberState.DEAD: "failed"}

@@ -6,6 +6,7 @@ import asyncio
 import logging
 import socket
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 
 from appswitch.control.errors import SwitchError
@@ -28,7 +29,6 @@ class OwnAddress:
 
     def __init__(self, settings: Membership) -> None:
         self._settings = settings
-        self._netlink: socket.socket | None = None
         self._last_bind = ""  # the local address that was used last
         self._retry: asyncio.TimerHandle | None = None
         self.here = NO_ADDRESS
@@ -45,11 +45,9 @@ class OwnAddress:
                     if not wait():
                         raise
                     log.warning("waiting for an address: %s", error)
-                try:
+                with suppress(TimeoutError):
                     async with asyncio.timeout(_POLL_INTERVAL):
                         await asyncio.get_running_loop().sock_recv(netlink, _RECV_SIZE)
-                except TimeoutError:
-                    pass
 
     @property
     def wildcard(self) -> str:
@@ -58,22 +56,19 @@ class OwnAddress:
 
     def watch(self, members: Callable[[], list[Address]], on_change: Callable[[], None]) -> None:
         """Call `on_change` whenever the address changes. `members` returns the addresses that it must reach."""
-        self._netlink = addresses.watch()
-        asyncio.get_running_loop().add_reader(self._netlink, self._refresh, members, on_change)
+        self._netlink, self._members, self._on_change = addresses.watch(), members, on_change
+        asyncio.get_running_loop().add_reader(self._netlink, self._refresh)
 
-    def _refresh(self, members: Callable[[], list[Address]], on_change: Callable[[], None]) -> None:
+    def _refresh(self) -> None:
         """Drain the notifications, and choose the address again."""
-        assert self._netlink is not None
-        try:
+        with suppress(OSError):  # all were read, or some were lost, which makes no difference here
             while self._netlink.recv(_RECV_SIZE):
                 pass
-        except OSError:
-            pass  # all were read, or some were lost, which makes no difference here
         if self._retry is not None:
             self._retry.cancel()
         settings = self._settings
         if not settings.interface:
-            settings = replace(settings, seeds=tuple(members()))
+            settings = replace(settings, seeds=tuple(self._members()))
         try:
             current = membership.choose_addresses(settings, self._last_bind)
             self._last_bind = current.bind
@@ -81,9 +76,9 @@ class OwnAddress:
             if self.here != NO_ADDRESS:
                 log.warning("this host has lost its address: %s", error)
             current = NO_ADDRESS
-            self._retry = asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._refresh, members, on_change)
+            self._retry = asyncio.get_running_loop().call_later(_RETRY_INTERVAL, self._refresh)
         if current != self.here:
             if current != NO_ADDRESS:
                 log.info("this host is at %s now", current.address)
             self.here = current
-            on_change()
+            self._on_change()

@@ -3,20 +3,22 @@
 While the gate is closed, the mirror (cluster/mirror.py) exchanges no services, gateways or relay addresses with other
 hosts. No connection is possible in either direction, and clients behave as if the host were still down: they fail over,
 or `--wait-for` waits. The state is a record in the service table, so it survives a restart of the router.
+
+The policy's `[[owner]]` entries reserve names and addresses for certain users and hosts. Whenever they change, other
+hosts' rows are checked again, and the mirror omits those that violate them.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from contextlib import suppress
+from contextlib import closing, suppress
 
 from appswitch.cluster.mirror import Mirror
 from appswitch.model.policy.versions import PeerVersion, is_synced
 from appswitch.switch.policy import exchange
-from appswitch.switch.router.joining import JoinError
-from appswitch.switch.router.owner_updates import follow_owners
 from appswitch.switch.router.replication import Replication
+from appswitch.table import changes
 from appswitch.table.policy import USERS
 from appswitch.table.records import STANDBY
 from appswitch.table.store import Table
@@ -27,6 +29,7 @@ log = logging.getLogger("appswitch.router")
 SYNC_TIMEOUT = 16.0
 #: Seconds that `up` waits for a first answer from the remembered members.
 CONTACT_TIMEOUT = 2.0
+#: Seconds between attempts to write into a full table.
 _RETRY_INTERVAL = 1.0
 #: The kinds of records (small replicated values) that pass a closed gate. A HEAD names a host's policy version.
 _UNGATED_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
@@ -38,7 +41,8 @@ class PolicyGate:
     def __init__(self, table: Table, mirror: Mirror, replication: Replication, cluster: str, starting: bool) -> None:
         self._table, self._mirror, self._replication, self._cluster = table, mirror, replication, cluster
         self._deadline = asyncio.get_running_loop().time() + SYNC_TIMEOUT
-        self._changed, self._contacted, self._done = asyncio.Event(), asyncio.Event(), asyncio.Event()
+        self._changed = asyncio.Event()  # set when `_is_ready` may have a new answer
+        self._contacted, self._done = asyncio.Event(), asyncio.Event()
         self._tried_all_seeds = self._is_founding = False
         self._is_starting = starting
         replication.on_written = self._changed.set
@@ -61,7 +65,32 @@ class PolicyGate:
 
     async def run(self) -> None:
         """Open the gate when the policy is synced, and keep the table's rows consistent with the policy's owners."""
-        await asyncio.gather(self._sync(), follow_owners(self._table, self._mirror, self._changed.set))
+        await asyncio.gather(self._sync(), self._follow_owners())
+
+    async def _follow_owners(self) -> None:
+        loop, policy_changed = asyncio.get_running_loop(), asyncio.Event()
+        with closing(changes.Watcher(self._table.directory, changes.ACCESS)) as watcher:
+            while True:
+                watcher.clear()  # only between rounds: `changes.wait_until_handled` takes it to mean "done"
+                if self._mirror.follow_owners():
+                    await self._write_rows()
+                    self._changed.set()
+                policy_changed.clear()
+                loop.add_reader(watcher.fd, policy_changed.set)
+                try:
+                    await policy_changed.wait()
+                finally:
+                    loop.remove_reader(watcher.fd)
+
+    async def _write_rows(self) -> None:
+        """Write all pending rows, yielding to the loop between batches and retrying while the table is full."""
+        while True:
+            while self._mirror.write():
+                await asyncio.sleep(0)
+            if self._mirror.is_written:
+                return
+            await asyncio.sleep(_RETRY_INTERVAL)
+            self._mirror.retry()
 
     async def _sync(self) -> None:
         loop, watcher = asyncio.get_running_loop(), self._table.records.watch(exchange.HEAD)
@@ -124,13 +153,13 @@ class PolicyGate:
                 async with asyncio.timeout_at(self._deadline):
                     await self._done.wait()
 
-    async def require(self, started_at: float) -> None:
-        """Wait until the policy is synced. Raises JoinError `SYNC_TIMEOUT` seconds after `started_at` (loop time)."""
+    async def require(self, started_at: float) -> str | None:
+        """Wait until the policy is synced. `SYNC_TIMEOUT` seconds after `started_at` (loop time), return why not."""
         self.seeds_tried()
         try:
             async with asyncio.timeout_at(started_at + SYNC_TIMEOUT):
                 await self._done.wait()
         except TimeoutError:
             failure = exchange.head_of(self._table).failure
-            cause = failure.text if failure else "did not load it in time: see `appswitch logs`, and try again"
-            raise JoinError(f"a member must enforce the cluster's policy, but this host {cause}") from None
+            return failure.text if failure else "did not load it in time: see `appswitch logs`, and try again"
+        return None

@@ -1,8 +1,8 @@
 """Replicates rows of the service table between hosts, by connecting gossip to the mirror.
 
 The mirror (cluster/mirror.py) finds changes in this host's rows and writes other hosts' rows. Its replica numbers the
-updates, and `Repair` decides when to fetch missing ones. This module adds the I/O and timers, in the router's loop. A
-*poke* is a datagram in which a local process lists the table keys that it has changed.
+updates within each *epoch* (run of a host's router), and `Repair` decides when to fetch missing ones. This module adds
+the I/O and timers. A *poke* is a datagram in which a local process lists the table keys that it has changed.
 """
 
 from __future__ import annotations
@@ -12,13 +12,15 @@ import logging
 import math
 import random
 import socket
-from collections.abc import Callable, Coroutine, Mapping
+from collections.abc import Callable, Coroutine, Iterator, Mapping
+from contextlib import contextmanager
+from dataclasses import dataclass, field
 from typing import Any
 
-from appswitch.cluster import replica
 from appswitch.cluster.mirror import Mirror
 from appswitch.cluster.repair import Repair
-from appswitch.gossip import sync_messages
+from appswitch.cluster.wire import MalformedUpdate
+from appswitch.gossip import sync_messages, tags
 from appswitch.gossip.member import Member, MemberEvent
 from appswitch.gossip.node import Node
 from appswitch.table import poke
@@ -32,42 +34,30 @@ _RETRY_INTERVAL = 1.0
 _RECV_SIZE = 1 << 16
 
 
+@dataclass(eq=False, repr=False)
 class Replication:
-    """The gossip node's delegate: broadcasts local changes, and applies those of other hosts.
+    """The gossip node's delegate: broadcasts local changes, and applies those of other hosts."""
 
-    `others` returns the other live members. `count_refusal` counts a malformed update, and `spawn` runs a coroutine in
-    the background. `on_member_change` is called after the mirror has handled a membership event.
-    """
+    _mirror: Mirror
+    _others: Callable[[], list[Member]]  # the other live members
+    _count_refusal: Callable[[], None]  # counts a malformed update
+    _spawn: Callable[[Coroutine[Any, Any, object]], None]  # runs a coroutine in the background
+    _on_member_change: Callable[[Member, MemberEvent], None]  # called after the mirror has handled the event
+    node: Node = field(init=False)  # set by the router
 
-    node: Node
-
-    def __init__(
-        self,
-        mirror: Mirror,
-        others: Callable[[], list[Member]],
-        count_refusal: Callable[[], None],
-        spawn: Callable[[Coroutine[Any, Any, object]], None],
-        on_member_change: Callable[[Member, MemberEvent], None],
-    ) -> None:
-        self._mirror, self._others, self._count_refusal, self._spawn, self._on_member_change = (
-            mirror,
-            others,
-            count_refusal,
-            spawn,
-            on_member_change,
-        )
+    def __post_init__(self) -> None:
         self._writing = self._comparing = self._retrying = False
         #: Whether another member's state has been received.
         self.has_merged = False
         #: Called after received rows have been written.
         self.on_written: Callable[[], None] = lambda: None
-        self._repair = Repair(mirror.replica, random.Random(), lambda: [member.name for member in others()])
+        self._repair = Repair(self._mirror.replica, random.Random(), lambda: [other.name for other in self._others()])
         self._repair_timer: asyncio.TimerHandle | None = None
         self._first_broadcasts: list[bytes] = []  # the first broadcasts, kept until another member can receive them
         self._first_epoch = 0
 
     def begin(self) -> None:
-        """Read this host's rows, and prepare the first broadcasts of this epoch (this run of the update numbers)."""
+        """Read this host's rows, and prepare the first broadcasts of this epoch."""
         self._first_broadcasts, self._first_epoch = self._mirror.publish_all(), self._mirror.replica.epoch
 
     def announce(self) -> None:
@@ -148,7 +138,7 @@ class Replication:
     def user_message(self, payload: bytes) -> None:
         try:
             self.broadcast(self._mirror.on_broadcast(payload), relay=True)
-        except replica.MalformedUpdate as error:
+        except MalformedUpdate as error:
             self._on_malformed(error)
         self._after_receive()
 
@@ -159,7 +149,7 @@ class Replication:
         try:
             self.broadcast(self._mirror.merge(state))
             self.has_merged = True
-        except replica.MalformedUpdate as error:
+        except MalformedUpdate as error:
             self._on_malformed(error)
         self._after_receive()
 
@@ -172,7 +162,7 @@ class Replication:
     def on_peer_versions(self, versions: Mapping[str, bytes]) -> None:
         try:
             self.broadcast(self._mirror.on_peer_versions(versions))
-        except replica.MalformedUpdate as error:
+        except MalformedUpdate as error:
             self._on_malformed(error)
         self._after_receive()
 
@@ -180,7 +170,7 @@ class Replication:
         log.info("member %s (%s) %s", member.name, member.address, event.value)
         if event is MemberEvent.JOINED:
             self._mirror.alive(member.name)
-            if sync_messages.is_supported(member.meta):  # otherwise the member has no rows
+            if tags.includes(member.meta, sync_messages.TAG):  # otherwise the member has no rows
                 self._repair.joined(member.name, asyncio.get_running_loop().time())
         elif event in (MemberEvent.LEFT, MemberEvent.FAILED):
             self._mirror.gone(member.name)
@@ -219,7 +209,6 @@ class Replication:
         """Fetch missing updates from the members that `Repair` has chosen."""
         self._repair_timer = None
         for request in self._repair.tick(asyncio.get_running_loop().time()):
-            self._spawn(
-                self.node.fetch(request.member, request.wanted) if request.wanted else self.node.sync(request.member)
-            )
+            member, wanted = request.member, request.wanted
+            self._spawn(self.node.fetch(member, wanted) if wanted else self.node.sync(member))
         self._arm_repair()

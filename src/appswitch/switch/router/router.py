@@ -3,6 +3,8 @@
 It gossips the changes to this host's rows of the service table (writers notify it at `router.sock`), and writes other
 hosts' rows into the table. Programs do not need it for services that are already known, so it may crash and restart. It
 leaves the cluster on SIGTERM, or when the supervisor closes its channel.
+
+In a secure cluster (secure/), a signed *ledger* lists the members, and gossip runs inside a WireGuard tunnel.
 """
 
 from __future__ import annotations
@@ -33,10 +35,9 @@ from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.switch import membership
 from appswitch.switch.member_list import SERF, VERSION
 from appswitch.switch.membership import Membership
-from appswitch.switch.router.cluster_joiner import ClusterJoiner
 from appswitch.switch.router.cluster_keys import ClusterKeys
 from appswitch.switch.router.host_queries import HostQueries
-from appswitch.switch.router.joining import JoinError, explain_bind_errors
+from appswitch.switch.router.joining import ClusterJoiner, JoinError, explain_bind_errors
 from appswitch.switch.router.members import Members
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
@@ -83,7 +84,7 @@ class Router:
             random.getrandbits(32),
             count_refusal,
             self.on_ring_received,
-            lambda key, count: self._keys.renewal.merge_count(key, count),
+            lambda key, count: self._keys.merge_usage(key, count),
         )
         self._trust = Trust(settings, options.memory, table, self)
         self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
@@ -91,15 +92,9 @@ class Router:
         members.lists_absent = options.starting
         self._replication = Replication(mirror, members.others, count_refusal, self.spawn, self._on_member_change)
         self._gate = PolicyGate(table, mirror, self._replication, settings.label, options.starting)
-        self._joiner = ClusterJoiner(settings, members, self._replication, self._gate, self.spawn)
+        self._joiner = ClusterJoiner(settings, members, self._replication, self._gate, self.spawn, list(settings.seeds))
         self._keys: ClusterKeys = ClusterKeys(
-            settings,
-            table.directory,
-            mirror,
-            members,
-            self._replication,
-            self._supervisor.send,
-            self._joiner.is_isolated,
+            settings, table.directory, mirror, members, self._replication, self._supervisor.send
         )
         self._own_address = OwnAddress(settings)
         self._serf = self._create_serf_member()
@@ -130,9 +125,8 @@ class Router:
             await self._stopping.wait()
         log.info("leaving the cluster")
         self._replication.announce()  # tell the others whether programs keep running on standby
-        await asyncio.gather(
-            *(gossip.leave(_LEAVE_TIMEOUT) for gossip in (self._members.node, self._serf) if gossip is not None)
-        )
+        serf_leave = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
+        await asyncio.gather(self._members.node.leave(_LEAVE_TIMEOUT), *serf_leave)
         if self._trust.member is not None and not os.path.lexists(self._options.memory):  # it has left for good
             await self._trust.member.leave()
 
@@ -171,11 +165,10 @@ class Router:
             self._supervisor.set_handler(self._on_message)
             await host_queries.open(node)
             if self._serf is not None:
-                with explain_bind_errors(
-                    self._serf.port, "perhaps a Serf agent on this host: choose one with --serf-port"
-                ):
+                hint = "perhaps a Serf agent on this host: choose one with --serf-port"
+                with explain_bind_errors(self._serf.port, hint):
                     await self._serf.start(own_address.here.address, own_address.wildcard)
-                undo.push_async_callback(self._serf.close)
+                undo.push_async_callback(self._serf.node.close)
             if options.must_join:
                 undo.push_async_callback(self._abandon_join)
                 await self._joiner.join(self._joiner.seeds, rejoin=options.rejoin)
@@ -201,9 +194,8 @@ class Router:
     def _on_forged_rows(self, host: str, signature: bytes) -> None:
         self._counters.add("rows_refused")
         # During a conversion, the last hosts to restart still send unsigned rows.
-        log.log(
-            logging.WARNING if signature else logging.DEBUG, "rejected rows of host %s, which it has not signed", host
-        )
+        level = logging.WARNING if signature else logging.DEBUG
+        log.log(level, "rejected rows of host %s, which it has not signed", host)
 
     async def _abandon_join(self) -> None:
         """Leave again if a join failed after the cluster had accepted this host."""
@@ -246,8 +238,9 @@ class Router:
             os.unlink(poke_path)
         pokes.bind(poke_path)
         loop.add_reader(pokes, self._replication.on_poke, pokes)
+        members = self._members
         self._own_address.watch(
-            lambda: self._members.addresses() or list(self._settings.seeds), self._on_address_change
+            lambda: members.addresses(members.others()) or list(self._settings.seeds), self._on_address_change
         )
         self._replication.announce()  # the changes that were made while no router ran
         self.spawn(self._poll_members())
@@ -256,13 +249,13 @@ class Router:
             self.spawn(self._joiner.reconnect())
         else:
             self._gate.seeds_tried()
-        self.spawn(self._keys.renewal.run())
+        self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
         self.spawn(self._trust.watch())
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
         loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
-        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, self._members.absent.forget)
+        loop.call_later(_TIMINGS[self._settings.timings].forget_dead, members.forget_absent)
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine in the background, and log its exception if it raises one."""
@@ -296,7 +289,7 @@ class Router:
             if self._trust.member is not None:
                 self.spawn(self._trust.member.announce())
             if self._serf is not None:
-                self.spawn(self._serf.move(address))
+                self.spawn(self._serf.node.move(address))
             self._replication.announce()
 
     def _on_message(self, message: Message) -> None:
@@ -378,7 +371,7 @@ class Router:
             self._mirror.forget_all_but({member.name for member in self._members.node.members()})
 
     def _write_members(self) -> None:
-        self._members.write(self._serf.members() if self._serf is not None else ())
+        self._members.write(self._serf.node.members() if self._serf is not None else ())
 
 
 def run(control: socket.socket, run_dir: str, counters: Counters) -> NoReturn:

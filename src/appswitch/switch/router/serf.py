@@ -50,6 +50,8 @@ _COUNTERS = {
 class SerfMember:
     """The Serf gossip node and its callbacks. `on_member_change` gets the name of one that joined, left or failed."""
 
+    node: Node  # set by `start`
+
     def __init__(
         self,
         settings: SerfSettings,
@@ -67,15 +69,11 @@ class SerfMember:
         self._reached: set[Address] = set()
         self._name_by_address: dict[Address, str] = {}  # the names of the live members, by address
         self._last_error = ""  # the last join error, so that it is logged only once
-        self._node: Node
-
-    @property
-    def port(self) -> int:
-        return self._settings.port
+        self.port = settings.port
 
     async def start(self, address: str, wildcard: str) -> None:
         """Start the gossip node. Raises OSError if the port cannot be bound."""
-        self._node = Node(
+        self.node = Node(
             NodeSettings(
                 name=self._name,
                 bind=(wildcard, self.port),
@@ -89,7 +87,7 @@ class SerfMember:
             rng=random.Random(),
             counters=self._count,
         )
-        await self._node.start()
+        await self.node.start()
         if not self._settings.keys:
             log.warning(
                 "port %d is open to Serf's members, neither encrypted nor authenticated: anyone who reaches it "
@@ -97,35 +95,25 @@ class SerfMember:
                 self.port,
             )
 
-    async def close(self) -> None:
-        await self._node.close()
-
     async def leave(self, timeout: float) -> None:
         """Announce that this host leaves, with a Serf message and then in gossip."""
         self._perform([self._protocol.leave()])
-        await self._node.leave(timeout)
-
-    def members(self) -> list[Member]:
-        """Return the members of the Serf cluster, including this host and other AppSwitch hosts."""
-        return self._node.members()
-
-    async def move(self, address: str) -> None:
-        await self._node.move(address)
+        await self.node.leave(timeout)
 
     async def keep_joined(self, hosts: Callable[[], list[Address]]) -> None:
         """Keep trying to join each configured agent once, and one AppSwitch host of `hosts`. Gossip does the rest."""
         while True:
             host_addresses = hosts()
-            live_addresses = {(member.address, member.port) for member in self.members() if member.reachable}
+            live_addresses = {(member.address, member.port) for member in self.node.members() if member.reachable}
             wanted = [seed for seed in self._settings.seeds if seed not in self._reached | live_addresses]
             if live_addresses.isdisjoint(host_addresses):
                 wanted += random.sample(host_addresses, min(_MAX_SEED_HOSTS, len(host_addresses)))
             joined = [await self._join(seed) for seed in dict.fromkeys(wanted)]
             if any(joined):
                 # The seed may not know that this host left earlier, while other members still list it as left.
-                others = [member.name for member in self.members() if member.reachable and member.name != self._name]
+                others = [member.name for member in self.node.members() if member.reachable and member.name != self._name]
                 for name in random.sample(others, min(_MAX_SYNC_MEMBERS, len(others))):
-                    await self._node.sync(name)
+                    await self.node.sync(name)
             await asyncio.sleep(_RETRY_INTERVAL)
 
     async def _join(self, seed: Address) -> bool:
@@ -133,14 +121,14 @@ class SerfMember:
         reason = "no answer: check that the firewall allows TCP and UDP to that port"
         try:
             async with asyncio.timeout(_JOIN_TIMEOUT):
-                if await self._node.join([seed]):
-                    if self._node.has_stale_address:
-                        await self._node.move(self._node.local.address)
+                if await self.node.join([seed]):
+                    if self.node.has_stale_address:
+                        await self.node.move(self.node.local.address)
                     self._reached.add(seed)
                     self._perform([self._protocol.join()])
                     return True
         except GossipRefused as refused:
-            reason = refused.reason
+            reason = str(refused)
         except TimeoutError:
             pass
         message = f"cannot join the Serf cluster through {seed[0]}:{seed[1]}; retrying: {reason}"
@@ -182,13 +170,13 @@ class SerfMember:
             try:
                 match action:
                     case Broadcast(payload, relay):
-                        self._node.broadcast(payload, about=None if relay else self._name, relay=relay)
+                        self.node.broadcast(payload, about=None if relay else self._name, relay=relay)
                     case Respond(to, payload):
                         if (name := self._name_by_address.get(to)) is not None:
-                            self._node.send(name, payload)
+                            self.node.send(name, payload)
                     case Rekey(keys):
                         log.info("Serf's members have changed their keys; there are %d", len(keys))
-                        self._node.set_keys(keys)
+                        self.node.set_keys(keys)
                         self._on_keys_changed(keys)
             except ValueError:  # the payload is larger than a datagram
                 self._count("serf_refused", 1)

@@ -2,6 +2,9 @@
 
 Each action can safely be repeated. Most need an *admin* host, which has the certificate authority's key. They work by
 adding signed statements to the *ledger*, the replicated record of the members, and sending them to all hosts.
+
+A cluster becomes secure in *stages*: at ENCRYPTING the programs' traffic moves into the WireGuard tunnel, and at
+ENFORCED gossip does too. `trust enforce` sends the actions "check", "advance" (to the next stage) and "spread".
 """
 
 from __future__ import annotations
@@ -27,7 +30,7 @@ from appswitch.trust.certificates import CertifiedHost
 from appswitch.trust.ledger import ENCRYPTING, ENFORCED
 from appswitch.trust.signing import Untrusted
 
-_MAX_NAMES_LISTED = 5
+_MAX_NAMES_LISTED, _MAX_OBSTACLES = 5, 20
 
 
 class Commands:
@@ -156,12 +159,8 @@ class Commands:
                 obstacles.append(f"{host.name} does not answer")
             elif isinstance(down := report.get("down"), list) and down:
                 obstacles.append(f"the tunnel from {host.name} to {_format_names(down)} is down")
-        moved = not any(report.get("clear") for report in reports)
-        return {
-            "obstacles": obstacles[: 4 * _MAX_NAMES_LISTED],
-            "moved": moved,
-            "stage": ledger.STAGES[self._ledger.stage],
-        }
+        moved = not any(report.get("clear") for report in reports)  # "clear": members contacted outside the tunnel
+        return {"obstacles": obstacles[:_MAX_OBSTACLES], "moved": moved, "stage": ledger.STAGES[self._ledger.stage]}
 
     async def _advance(self, stage: int) -> None:
         if stage not in (ENCRYPTING, ENFORCED):
@@ -176,9 +175,8 @@ class Commands:
 
 def _format_names(names: Iterable[object]) -> str:
     truncated = [str(name)[:63] for name in names]
-    return ", ".join(truncated[:_MAX_NAMES_LISTED]) + (
-        f" and {len(truncated) - _MAX_NAMES_LISTED} more" if len(truncated) > _MAX_NAMES_LISTED else ""
-    )
+    more = f" and {len(truncated) - _MAX_NAMES_LISTED} more" if len(truncated) > _MAX_NAMES_LISTED else ""
+    return ", ".join(truncated[:_MAX_NAMES_LISTED]) + more
 
 
 def _truncate_problems(problems: dict[str, str]) -> dict[str, str]:

@@ -59,9 +59,8 @@ def _reset(tid: int, number: int, inode: int) -> bool:
     if (fd := pidfd.copy_of(tid, number)) < 0:
         return False
     try:
-        return (
-            os.fstat(fd).st_ino == inode and libc.call("connect", fd, _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS)) == 0
-        )
+        is_same_socket = os.fstat(fd).st_ino == inode
+        return is_same_socket and libc.call("connect", fd, _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS)) == 0
     finally:
         os.close(fd)
 
@@ -103,10 +102,8 @@ def _remote_sockets() -> dict[int, _RemoteSocket]:
 def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket]) -> set[int]:
     """Return the inodes of the connections within the cluster that bypass the tunnel."""
     stored = [end for path in glob.glob(f"{glob.escape(run_dir.state)}/ends-*") for end in read_ends(path)]
-    ends = {
-        end.cookie: end
-        for end in (*stored, *(connection.end for connection in kernel_sockets.connections(run_dir.table)))
-    }
+    in_kernel = [connection.end for connection in kernel_sockets.connections(run_dir.table)]
+    ends = {end.cookie: end for end in stored + in_kernel}
     gateway_cookies = set[int]()
     with suppress(FileNotFoundError), open(_gateway_record_path(run_dir), "rb") as file:
         gateway_cookies.update(json.load(file))
@@ -114,6 +111,7 @@ def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket]) -> set[i
     def is_within_cluster(peer: _RemoteSocket) -> bool:
         if (end := ends.get(peer.cookie)) is None:
             return peer.cookie in gateway_cookies
+        # A client that came through a gateway host has an address of its own, which is not the socket's peer.
         by_gateway = end.kind == INGRESS and (unpack(end.peer[0]), end.peer[1]) != (peer.address, peer.port)
         return end.kind == REMOTE or by_gateway
 

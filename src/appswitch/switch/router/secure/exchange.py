@@ -15,6 +15,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from dataclasses import dataclass
 
 from appswitch.cluster.ring import Ring
 from appswitch.switch.router.secure import tls
@@ -30,19 +31,18 @@ TIMEOUT = 4.0
 _MAX_CONCURRENT = 128
 
 
+@dataclass(eq=False, repr=False)
 class LedgerSync:
-    """Both sides of the exchange. `apply` enforces and saves a changed ledger, and returns an error message or None."""
+    """Both sides of the exchange."""
 
-    def __init__(
-        self,
-        identity: HostCredentials,
-        endpoints: tls.TlsTransport,
-        apply: Callable[[], Awaitable[str | None]],
-        ring: Callable[[], Ring],
-        on_ring: Callable[[Ring], None],
-    ) -> None:
-        self._identity, self._ledger, self._endpoints = identity, identity.ledger, endpoints
-        self._apply, self._ring, self._on_ring = apply, ring, on_ring
+    _identity: HostCredentials
+    _transport: tls.TlsTransport
+    _apply: Callable[[], Awaitable[str | None]]  # enforces and saves a changed ledger; returns any error message
+    _ring: Callable[[], Ring]  # this host's copy of the cluster's keys
+    _on_ring: Callable[[Ring], None]  # takes another host's copy
+
+    def __post_init__(self) -> None:
+        self._ledger = self._identity.ledger
         self._slots = asyncio.Semaphore(_MAX_CONCURRENT)
 
     async def sync_all(self, new_statements: Sequence[bytes] = (), reached: set[str] | None = None) -> dict[str, str]:
@@ -60,7 +60,7 @@ class LedgerSync:
     async def sync_with(self, host: CertifiedHost, new_statements: Sequence[bytes] = ()) -> str | None:
         """Sync with one member, sending `new_statements` first. Return an error message, or None on success."""
         try:
-            async with self._slots, asyncio.timeout(TIMEOUT), self._endpoints.connect(host) as link:
+            async with self._slots, asyncio.timeout(TIMEOUT), self._transport.connect(host) as link:
                 await self._as_client(link, host, new_statements)
         except Untrusted as error:
             return str(error)

@@ -2,7 +2,7 @@
 
 The *ledger* is the replicated set of signed statements about who is a member, and at which endpoint (its address
 outside the tunnel). Each change of it is saved, written to the service table, and configured in WireGuard. Connections
-with removed hosts are reset.
+with removed hosts are reset. Trust is *enforced* once the conversion to a secure cluster is complete.
 """
 
 from __future__ import annotations
@@ -43,7 +43,10 @@ CHECK_INTERVAL = 1.0
 INTRODUCTION_TIMEOUT = 2.0
 #: Seconds between ledger comparisons with a random member: normally, and while a tunnel is down.
 SYNC_INTERVAL, RETRY_INTERVAL = 30.0, 3.0
+#: How often connections with removed hosts are searched for, once in each `CHECK_INTERVAL`.
 _MAX_RESET_ROUNDS = 60
+#: The causes in `SecureMember.problems` that mean that the ledger is not fully applied.
+_APPLY_STEPS = ("peers", "table", "file")
 
 
 class RouterInterface(Protocol):
@@ -194,14 +197,11 @@ class SecureMember:
 
     async def _apply(self) -> str | None:
         async with self._lock:
-            if (digest := self.ledger.digest) != self._applied_digest or self.problems.keys() & {
-                "peers",
-                "table",
-                "file",
-            }:
+            digest = self.ledger.digest
+            if digest != self._applied_digest or self.problems.keys() & _APPLY_STEPS:
                 await self._enforce()
                 self._applied_digest = digest
-            return next((self.problems[cause] for cause in ("peers", "table", "file") if cause in self.problems), None)
+            return next((self.problems[step] for step in _APPLY_STEPS if step in self.problems), None)
 
     async def _enforce(self) -> None:
         """Bring the trust file, the table, the tunnel and the open connections in line with the ledger."""
@@ -303,9 +303,8 @@ class SecureMember:
             # A peer that is down may have moved, or may not know this host.
             if peers and (down or waited >= SYNC_INTERVAL):
                 waited = 0.0
-                await asyncio.gather(
-                    *map(self.exchange.sync_with, {random.choice(down or peers), random.choice(peers)})
-                )
+                chosen = {random.choice(down or peers), random.choice(peers)}
+                await asyncio.gather(*map(self.exchange.sync_with, chosen))
 
     async def _serve(self, link: tls.TlsConnection) -> None:
         message = await link.receive()
@@ -327,16 +326,10 @@ class SecureMember:
         peers = [host for host in self.identity.peers if host.name in live]
         results = await asyncio.gather(*(self.mesh.probe(host.address) for host in peers))
         contacted = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
-        contacted |= {
-            (host.name, announced.address[0]) for host in peers if (announced := self._table.relay(host.name))
-        }
+        contacted |= {(host.name, relay.address[0]) for host in peers if (relay := self._table.relay(host.name))}
+        members = self.ledger.members
+        clear = {name for name, address in contacted if name in members and not tunnel.is_tunnel_address(address)}
         return {
             "down": [host.name for host, is_up in zip(peers, results, strict=True) if not is_up],
-            "clear": sorted(
-                {
-                    name
-                    for name, address in contacted
-                    if name in self.ledger.members and not tunnel.is_tunnel_address(address)
-                }
-            ),
+            "clear": sorted(clear),
         }

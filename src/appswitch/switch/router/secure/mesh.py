@@ -39,30 +39,26 @@ class Mesh:
         #: The device's peers and their sessions, by public key. None means that they are unknown.
         self._peers: dict[bytes, tuple[WireGuardPeer, bytes]] | None = None
         self._mtu = _DEFAULT_MTU - wireguard.OVERHEAD
-        self._interface = ("", "")
+        self._local_address = self._interface = ""  # where the tunnel's packets leave this host
         #: The result of the last probe, by tunnel address.
         self.states: dict[str, str] = {}
         self._probed_at: dict[str, float] = {}
 
     def is_intact(self) -> bool:
         """Recompute the MTU from the underlying interface, and return whether the device is configured correctly."""
-        if self._interface[0] != (local := self._local()):
+        if self._local_address != (local := self._local()):
             with suppress(OSError):
-                self._interface = (
-                    local,
-                    next((assigned.interface for assigned in addresses.assigned() if assigned.address == local), ""),
-                )
+                self._interface = next((item.interface for item in addresses.assigned() if item.address == local), "")
+                self._local_address = local
         with suppress(OSError):  # without an address, keep the last MTU
-            self._mtu = max(_MIN_MTU, min(wireguard.mtu_of(self._interface[1]), 65535) - wireguard.OVERHEAD)
+            self._mtu = max(_MIN_MTU, min(wireguard.mtu_of(self._interface), 65535) - wireguard.OVERHEAD)
         return self.device.is_intact(self._identity.host.address, self._mtu)
 
     async def repair(self) -> None:
         """Set up the device. If it had to be recreated, start a new session."""
-        self.is_intact()
-        identity = self._identity
-        if await asyncio.to_thread(
-            self.device.start, identity.host.address, self._mtu, identity.tunnel_secret, self._port
-        ):
+        self.is_intact()  # to update the MTU
+        address, secret = self._identity.host.address, self._identity.tunnel_secret
+        if await asyncio.to_thread(self.device.start, address, self._mtu, secret, self._port):
             self.session, self._peers, self.states = os.urandom(8), None, {}
 
     async def update_peers(self) -> list[str]:

@@ -22,18 +22,13 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
     with closing(Table(run_dir.table, readonly=True)) as table:
         members = {name: entry for name, entry in table.members().items() if member_list.is_switch(entry)}
         reports = {host: value for host, _, value in table.records.of_kind(PROBLEMS) if isinstance(value, list)}
+    problems = reports.get("", [])  # in `reports`, this host is named ""
     if cluster is None or stored is None or stored.label != cluster["label"] or not stored.authority:
-        return {
-            "stage": "off",
-            "authority": None,
-            "hosts": [],
-            "clear_connections": None,
-            "problems": reports.get("", []),
-        }
+        return {"stage": "off", "authority": None, "hosts": [], "clear_connections": None, "problems": problems}
     ledger = HostCredentials(membership_path, stored).ledger  # the signed statements about who is a member
 
     def row(name: str, state: str, key: bytes | None = None) -> dict[str, Any]:
-        is_own = name == cluster["name"]  # in `reports`, this host is named ""
+        is_own = name == cluster["name"]
         member = {} if state == "removed" else members.get(name, {})
         endpoint = ledger.endpoint(key) if key else None
         return {
@@ -45,9 +40,8 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
             "problems": [str(text) for text in reports.get("" if is_own else name, ())] if member else [],
         }
 
-    newest_by_name = {
-        entry.name: entry for entry in sorted(ledger.certified(), key=lambda entry: entry.serial)
-    } | ledger.members
+    oldest_first = sorted(ledger.certified(), key=lambda entry: entry.serial)
+    newest_by_name = {entry.name: entry for entry in oldest_first} | ledger.members
     hosts = {
         name: row(name, "enrolled" if name in ledger.members else "removed", entry.key)
         for name, entry in newest_by_name.items()
@@ -60,5 +54,5 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
         "authority": fingerprint(ledger.authority.der),
         "hosts": [hosts[name] for name in sorted(hosts)],
         "clear_connections": connections.count_cleartext(run_dir),
-        "problems": reports.get("", []),
+        "problems": problems,
     }

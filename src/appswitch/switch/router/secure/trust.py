@@ -3,6 +3,7 @@
 The certificate is loaded from the trust file, self-issued by the cluster's founder, requested with a join token, or
 requested during a *conversion* of an existing cluster. A conversion starts with `trust init`, which publishes the
 authority in a replicated record. Each member that sees such an offer enrolls, and then stays with that authority.
+An *admin* host has the authority's key. The *ledger* is the set of signed statements about who is a member.
 """
 
 from __future__ import annotations
@@ -78,10 +79,10 @@ class Trust:
         elif settings.enrollment:  # a join token
             token = token_text.decode(settings.enrollment)
             address, port = token.addresses[0]
+            admin, proof = (address, tunnel.port_beside(port)), {"token": token.secret}
             self._identity, ring = await enrollment.enroll(
-                self._membership_path, self._host_keys(), settings.name, (address, tunnel.port_beside(port)), token.pin,
-                {"token": token.secret},
-            )  # fmt: skip
+                self._membership_path, self._host_keys(), settings.name, admin, token.pin, proof
+            )
         else:
             self._identity = load(self._membership_path, settings)
         if self._identity is not None and self._identity.host.name != settings.name:
@@ -176,8 +177,9 @@ class Trust:
     def publish(self) -> None:
         """Update this host's records: its problems, its unreachable members, and its offer during a conversion."""
         member, records = self.member, self._table.records
-        problems = self._problems_of(member) if member else [self._problem] if self._problem else []
-        offer, unreached = None, member.unreached()[:_MAX_NAMES_LISTED] if member else []
+        problems, offer, unreached = [self._problem] if self._problem else [], None, []
+        if member:
+            problems, unreached = self._problems_of(member), member.unreached()[:_MAX_NAMES_LISTED]
         if member and member.identity.admin and member.ledger.stage < ledger.ENFORCED:
             port = tunnel.port_beside(self._settings.gossip_port)
             offer = [member.ledger.authority.pin, self._router.here.address, port]
