@@ -28,7 +28,6 @@ from appswitch.gossip.effect import Stream
 from appswitch.gossip.envelope import MAX_DATAGRAM, Envelope, make_compound, split_compound
 from appswitch.gossip.member import MemberState
 from appswitch.gossip.refused import Rejected
-from appswitch.table.counters import DESCRIPTIONS
 from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.settings import GossipLimits, NodeSettings
 from appswitch.header import connection, proxy2
@@ -42,6 +41,7 @@ from appswitch.model.service import Service
 from appswitch.relay import packets
 from appswitch.relay.conntrack import Rewrite
 from appswitch.relay.readdress import parse_icmp_error, rewrite
+from appswitch.table.counters import DESCRIPTIONS
 
 from . import secure
 

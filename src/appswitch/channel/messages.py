@@ -311,10 +311,10 @@ class SerfKeysChanged(Message, op="serf_keys_changed"):
     keys: tuple[bytes, ...]
 
 
-class WearChanged(Message, op="wear_changed"):
+class KeyUsageChanged(Message, op="wear_changed"):
     """Reports the packet counts to save for the cluster's keys, by key name."""
 
-    wear: Mapping[str, int]
+    wear: Mapping[str, int]  # released versions use this word for the counts
 
 
 class KeyReply(Message, op="key_reply"):

@@ -87,7 +87,7 @@ def claims_value(claims: Iterable[Claim]) -> bytes:
 
 
 def info_value(programs: int, relay: PeerEndpoint | None = None) -> bytes:
-    relay_field = {} if relay is None else {"relay": [*relay.address, relay.life]}
+    relay_field = {} if relay is None else {"relay": [*relay.address, relay.incarnation]}
     return pack({"programs": programs} | relay_field)
 
 

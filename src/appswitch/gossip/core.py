@@ -320,7 +320,8 @@ class Core:
             # Include members that left, because another member may have announced that in their name.
             gone = [record for record in self._roster.order if not record.reachable]
             if gone and self._rng.random() <= len(gone) / self._roster.live:
-                self._outbox.effects.append(self.streams.push_pull(self._rng.choice(gone).endpoint, join=False, now=now))
+                endpoint = self._rng.choice(gone).endpoint
+                self._outbox.effects.append(self.streams.push_pull(endpoint, join=False, now=now))
 
 
 def _check_meta(meta: bytes) -> None:

@@ -8,7 +8,7 @@ probability of a repeated nonce below 2^-32. The owner of the keys must ensure t
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 
 from cryptography.exceptions import InvalidTag
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM

@@ -13,7 +13,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 
 from appswitch.gossip import stream_framing, sync_messages, tags, wire
 from appswitch.gossip.effect import MergeState, Stream, UserMessage
-from appswitch.gossip.member import MemberRecord, MemberState
+from appswitch.gossip.member import MemberState
 from appswitch.gossip.member_states import Roster
 from appswitch.gossip.outbox import Outbox
 from appswitch.gossip.probes import Prober

@@ -32,7 +32,7 @@ class GatewayReply(NamedTuple):
 def row(gateway: PeerEndpoint, destination: bytes, port: int) -> Service:
     """Return a stand-in service row for a header: only its address, ports and `epoch` (the replay guard) matter."""
     return Service(
-        destination, port, 0, 0, None, (), ANY, True, "", gateway.address, "", "", 0, 0, 0, epoch=gateway.life
+        destination, port, 0, 0, None, (), ANY, True, "", gateway.address, "", "", 0, 0, 0, epoch=gateway.incarnation
     )
 
 

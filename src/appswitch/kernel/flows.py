@@ -2,7 +2,7 @@
 
 BPF programs (the *hooks*) answer those connects, and count them in a map by program, destination, chosen listener and
 errno. A `Flow` is the record of one such entry. The map does not say which policy rule applied, so the route is decided
-again here: `Reach` (an instance of a service), `Leave` (to an outside address), `Deny` (by policy) or `Refuse`.
+again here: `Reach` (an instance of a service), `GoOutside`, `Deny` (by policy) or `Refuse`.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from appswitch.model.address import unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import TCP
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
@@ -82,11 +82,11 @@ class FlowReader:
                         return flows.reached(program, decision, row, flows.KERNEL).ended(error)
             return flow._replace(transport=flows.KERNEL).ended(error)  # its server has already exited
         if error == errno.EACCES:  # the hook denied it, even if the current policy would not
-            service = OUTSIDE if isinstance(decision, Leave) else flow.service or flow.destination
+            service = OUTSIDE if isinstance(decision, GoOutside) else flow.service or flow.destination
             denial = decision if isinstance(decision, Deny) else Deny(_EARLIER_POLICY, service)
             self._outcomes.denied(identity, denial.service, target, denial.rule, program=program)
             return flow.decided(denial)
-        if isinstance(decision, Leave):
+        if isinstance(decision, GoOutside):
             self._outcomes.audit_decision(decision, program, target)
             return flow.decided(decision).ended(error)
         if isinstance(decision, Refuse) and error:

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.policy.groups import Verdict
-from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, UDP, Service
 from appswitch.model.states import OPEN
 
@@ -52,7 +52,7 @@ class Flow(NamedTuple):
         """Whether this records a DNS name that did not resolve. `destination` is then that name."""
         return self.port == 0 and self.verdict == FAILED and self.protocol == UDP and self.transport is None
 
-    def decided(self, decision: Leave | Deny | Refuse) -> Flow:
+    def decided(self, decision: GoOutside | Deny | Refuse) -> Flow:
         """Return the flow with the verdict and reason of a routing decision to go outside, to deny or to refuse."""
         if isinstance(decision, Deny):
             return self.to_part(decision.service).denied(decision.rule)

@@ -28,10 +28,10 @@ def program_of(instance: int) -> int:
 
 
 class PeerEndpoint(NamedTuple):
-    """Where a relay or egress gateway receives from other hosts. `life` (8 bytes) identifies this run of it."""
+    """Where a relay or egress gateway receives from other hosts. `incarnation` (8 bytes) identifies its run."""
 
     address: tuple[str, int]
-    life: bytes
+    incarnation: bytes
 
 
 @dataclass(frozen=True, slots=True)

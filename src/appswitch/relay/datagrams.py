@@ -28,7 +28,7 @@ from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
 from appswitch.model.routing.balance import must_leave, undrained
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
@@ -398,7 +398,7 @@ class UdpRouter:
         return self._execute(program, packet, key, decision, now)
 
     def _execute(
-        self, program: RelayProgram, packet: Packet, key: bytes, decision: Leave | Deny | Refuse, now: float
+        self, program: RelayProgram, packet: Packet, key: bytes, decision: GoOutside | Deny | Refuse, now: float
     ) -> Hop | None:
         """Carry out a decision that reaches no instance: go outside, deny, or refuse."""
         if isinstance(decision, Deny | Refuse):
@@ -502,7 +502,7 @@ class UdpRouter:
         )
         hop = self._flows.find(program.id, key, now)
         # The peer may have opened this same conversation meanwhile, as a client does after this relay restarts.
-        if hop is None or not isinstance(hop.to, RemotePeer) or hop.to.epoch != endpoint.life:
+        if hop is None or not isinstance(hop.to, RemotePeer) or hop.to.epoch != endpoint.incarnation:
             self._recorder.found_remotely(program, first, host, instance)
             hop = self._remote.open_flow(program, first, key, peer, now)
             self.affinity.pin(hop.flow, program, key, host, instance)

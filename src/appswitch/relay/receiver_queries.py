@@ -59,7 +59,7 @@ def relays_for(table: Table, vip: bytes) -> tuple[dict[bytes, tuple[str, PeerEnd
     others = dict.fromkeys(claim.host for claim in table.claims(vip) if claim.host)
     relays = ((host, table.relay(host)) for host in others)
     by_epoch = {
-        endpoint.life: (host, endpoint) for host, endpoint in islice(relays, _MAX_HOSTS) if endpoint is not None
+        endpoint.incarnation: (host, endpoint) for host, endpoint in islice(relays, _MAX_HOSTS) if endpoint is not None
     }
     return by_epoch, len(by_epoch) == len(others)
 

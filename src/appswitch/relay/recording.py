@@ -6,7 +6,7 @@ from appswitch.linux import clock
 from appswitch.model.address import unpack
 from appswitch.model.flow import NO_OWNER, Flow, reached, refusal_reason
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, table_form
 from appswitch.relay.program import RelayProgram
@@ -25,7 +25,7 @@ class ConversationRecorder:
     def reached(self, program: RelayProgram, reach: Reach, row: Service) -> None:
         self._outcomes.add(reached(program.id, reach, row, "remote" if row.remote else "relay"), self._started_at)
 
-    def went_outside(self, program: RelayProgram, packet: Packet, decision: Leave) -> None:
+    def went_outside(self, program: RelayProgram, packet: Packet, decision: GoOutside) -> None:
         self._outcomes.add(self._flow(program, packet).decided(decision), self._started_at)
 
     def found_remotely(self, program: RelayProgram, packet: Packet, host: str, instance: int) -> None:

@@ -13,7 +13,7 @@ from dataclasses import replace
 
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.containers import sandbox
-from appswitch.model.routing.results import Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import UDP
 from appswitch.relay import packets
@@ -46,7 +46,7 @@ class SandboxConversations:
         routes: Routes,
         outcomes: Outcomes,
         recording: ConversationRecorder,
-        execute: Callable[[RelayProgram, Packet, bytes, Leave | Deny | Refuse, float], Hop | None],
+        execute: Callable[[RelayProgram, Packet, bytes, GoOutside | Deny | Refuse, float], Hop | None],
     ) -> None:
         self._loop, self._table, self._flows, self._local, self._loopback = loop, table, flows, local, loopback
         self._routes, self._outcomes, self._recording, self._execute = routes, outcomes, recording, execute
@@ -115,7 +115,7 @@ class SandboxConversations:
             self._recording.reached(program, decision, row)
         else:
             hop = self._execute(program, packet, key, decision, now)
-            if hop is None or not isinstance(decision, Leave):
+            if hop is None or not isinstance(decision, GoOutside):
                 return hop
             hop.flow.allowed = program, target, port
             if source is not None:

@@ -16,7 +16,7 @@ from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, Leave, Refuse
+from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, GoOutside, Refuse
 from appswitch.model.service import Service
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
@@ -58,7 +58,7 @@ class Outcomes(Recorder):
         if isinstance(decision, Audited):
             for row, verdict in zip(decision.instances, decision.verdicts, strict=True):
                 self.audit(verdict, decision.client, program, row.label, (decision.destination, to[1]))
-        elif isinstance(decision, Leave):
+        elif isinstance(decision, GoOutside):
             service = decision.service if isinstance(decision, ByEngine) else ""
             self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to)
 

@@ -297,7 +297,7 @@ class Table:
 
     def set_relay(self, host: str, endpoint: PeerEndpoint | None) -> None:
         """Write a host's relay endpoint; None deletes it. Raises OSError if the disk is full."""
-        value = None if endpoint is None else pack([host, *endpoint.address, endpoint.life])
+        value = None if endpoint is None else pack([host, *endpoint.address, endpoint.incarnation])
         with self._storage.transaction() as txn:
             put_or_delete(txn, self._relays, host_id(host), value)
         if not host:

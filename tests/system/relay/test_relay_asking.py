@@ -69,7 +69,18 @@ class Cluster:
     def tell(self, host: str, number: int, verdict: int, instance: int = 0) -> None:
         payload = struct.pack("!QB", number, verdict)
         said = Datagram(
-            *(datagram.TELL, 0, b"a" * 8, PLACES[host].life, 1, instance, pack(SERVER), pack(CLIENT), 2000, 1000),
+            *(
+                datagram.TELL,
+                0,
+                b"a" * 8,
+                PLACES[host].incarnation,
+                1,
+                instance,
+                pack(SERVER),
+                pack(CLIENT),
+                2000,
+                1000,
+            ),
             *((), payload),
         )
         self.asking.on_answer(said, 0.0)
@@ -99,7 +110,7 @@ def program() -> Iterator[RelayProgram]:
 
 def test_each_host_is_asked_once_and_the_first_with_a_receiver_wins(cluster: Cluster, program: RelayProgram) -> None:
     assert cluster.ask(program)
-    assert [life for life, _ in cluster.sent] == [PLACES[host].life for host in "bcd"]
+    assert [life for life, _ in cluster.sent] == [PLACES[host].incarnation for host in "bcd"]
     packet, key = sent(1000)
     assert [cluster.asking.queue_if_pending(program, key, packet) for _ in range(3)] == [True] * 3
     cluster.tell("b", 1, datagram.NOBODY)
@@ -126,7 +137,7 @@ def test_unsolicited_or_malformed_answers_are_ignored(cluster: Cluster, program:
     cluster.ask(program)
     cluster.tell("b", 2, datagram.DATA)
     for payload in (b"", bytes(8), bytes(10)):
-        said = Datagram(datagram.TELL, 0, b"", PLACES["b"].life, 1, 1, bytes(16), bytes(16), 0, 0, (), payload)
+        said = Datagram(datagram.TELL, 0, b"", PLACES["b"].incarnation, 1, 1, bytes(16), bytes(16), 0, 0, (), payload)
         cluster.asking.on_answer(said, 0.0)
     assert cluster.outcome == []
     cluster.tell("b", 1, datagram.DATA, 9)

@@ -142,8 +142,14 @@ def test_extra_fields_of_later_versions_are_accepted():
     assert rows.programs(msgpack.packb({"programs": 5, "more": []})) == 5
     place = PeerEndpoint(("10.0.0.1", 5), b"12345678")
     assert rows.relay(rows.info_value(5, place)) == place
-    assert rows.relay(msgpack.packb({"relay": [*place.address, place.life, "more"]})) == place
-    for told in (None, [], ["10.0.0.1", 0, place.life], ["here", 5, place.life], ["10.0.0.1", 5, b"short"]):
+    assert rows.relay(msgpack.packb({"relay": [*place.address, place.incarnation, "more"]})) == place
+    for told in (
+        None,
+        [],
+        ["10.0.0.1", 0, place.incarnation],
+        ["here", 5, place.incarnation],
+        ["10.0.0.1", 5, b"short"],
+    ):
         assert rows.relay(msgpack.packb({"programs": 5, "relay": told})) is None
     with pytest.raises(rows.MalformedRow):
         rows.service("b", b"s" + bytes(27), msgpack.packb(fields[:-1]))

@@ -9,7 +9,27 @@ from appswitch.gossip.member import MAX_INCARNATION, MemberState
 from appswitch.gossip.refused import Rejected
 
 #: Every counter that the gossip may add to.
-COUNTERS = {"gossip_sent", "gossip_received", "gossip_wrong_key", "gossip_unsealed", "gossip_foreign_cluster", "gossip_malformed", "gossip_oversized", "gossip_incompatible", "gossip_busy", "gossip_full", "gossip_stream_failed", "gossip_send_failed", "gossip_misdirected", "gossip_conflict", "gossip_probe_failed", "gossip_udp_lost", "gossip_compared", "gossip_whole", "gossip_refuted"}
+COUNTERS = {
+    "gossip_sent",
+    "gossip_received",
+    "gossip_wrong_key",
+    "gossip_unsealed",
+    "gossip_foreign_cluster",
+    "gossip_malformed",
+    "gossip_oversized",
+    "gossip_incompatible",
+    "gossip_busy",
+    "gossip_full",
+    "gossip_stream_failed",
+    "gossip_send_failed",
+    "gossip_misdirected",
+    "gossip_conflict",
+    "gossip_probe_failed",
+    "gossip_udp_lost",
+    "gossip_compared",
+    "gossip_whole",
+    "gossip_refuted",
+}
 
 numbers = st.integers(0, 0xFFFFFFFF)
 incarnations = st.integers(0, MAX_INCARNATION)
@@ -57,8 +77,9 @@ def refusal(work: Callable[..., object], *arguments: object) -> str | None:
     try:
         work(*arguments)
     except Rejected as refused:
-        assert "gossip_" + refused.reason in COUNTERS
-        return refused.reason
+        reason = refused.reason
+        assert "gossip_" + reason in COUNTERS
+        return reason
     return None
 
 

@@ -12,7 +12,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from .messages import COUNTERS
 from appswitch.gossip import sync_messages, tags, wire
 from appswitch.gossip.core import Core
 from appswitch.gossip.digest import DEPTH, MAX_NODES, SALT_SIZE, VersionedItem
@@ -24,6 +23,7 @@ from appswitch.gossip.sync_messages import MAX_FETCH, Compare, Compared, Fetch, 
 from appswitch.gossip.wire import MemberEntry, PushPull, SyncData
 
 from . import messages
+from .messages import COUNTERS
 from .nodes import settings as node_settings
 from .nodes import started, until
 from .simulator import META, PORT, Host, World

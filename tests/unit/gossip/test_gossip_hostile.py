@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from .messages import COUNTERS
 from appswitch.gossip import wire
 from appswitch.gossip.core import Core
 from appswitch.gossip.effect import MemberChanged, SendDatagram
@@ -18,6 +17,7 @@ from appswitch.gossip.settings import LAN, GossipLimits, NodeSettings
 from appswitch.gossip.wire import Message
 
 from . import messages
+from .messages import COUNTERS
 from .simulator import PORT, World
 
 STRANGER = ("10.66.6.6", 666)

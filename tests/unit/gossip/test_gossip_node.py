@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import pytest
 
-from .messages import COUNTERS
 from appswitch.gossip.member import MemberEvent, MemberState
 from appswitch.gossip.refused import GossipRefused
 from appswitch.gossip.settings import LOCAL, GossipLimits
 from appswitch.switch.router import joining
 from appswitch.table.counters import DESCRIPTIONS
 
+from .messages import COUNTERS
 from .nodes import KEY, alive, settings, started, until
 
 #: Nobody is asked whether he lives: for what a stall of this process must not look like a death in.
@@ -292,4 +292,4 @@ def test_a_port_that_is_taken_is_an_error_and_leaves_nothing_open() -> None:
 
 
 def test_every_counter_of_the_gossip_is_one_of_the_switch() -> None:
-    assert COUNTERS <= DESCRIPTIONS.keys()
+    assert DESCRIPTIONS.keys() >= COUNTERS

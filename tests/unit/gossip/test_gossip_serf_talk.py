@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from .messages import COUNTERS
 from appswitch.gossip import serf
 from appswitch.gossip.refused import Rejected
 from appswitch.gossip.serf import (
@@ -28,6 +27,8 @@ from appswitch.gossip.serf import (
     SerfProtocol,
     pack,
 )
+
+from .messages import COUNTERS
 
 OLD, NEW = bytes(16), bytes(range(16))
 ASKER = ("10.0.0.9", 7946)

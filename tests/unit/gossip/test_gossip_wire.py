@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from .messages import COUNTERS
 from appswitch.gossip import envelope, lzw, stream_framing, wire
 from appswitch.gossip.envelope import Envelope, make_compound, split_compound
 from appswitch.gossip.refused import Rejected
@@ -17,6 +16,7 @@ from appswitch.gossip.seal import SealingKeys
 from appswitch.gossip.wire import Message
 
 from . import messages
+from .messages import COUNTERS
 
 KEYS = SealingKeys([bytes(32)])
 rings = st.sampled_from([None, KEYS])

@@ -32,27 +32,27 @@ class Audited(Reach):
 
 
 @dataclass(frozen=True, slots=True)
-class Leave:
-    """Leave AppSwitch: connect to the address itself, over a real network. The subclass says which."""
+class GoOutside:
+    """Connect outside AppSwitch, to the address itself, over a real network. The subclass says which."""
 
     client: Party
     verdict: Verdict
 
 
 @dataclass(frozen=True, slots=True)
-class Direct(Leave):
+class Direct(GoOutside):
     """Use the host's network, or a container's default route."""
 
 
 @dataclass(frozen=True, slots=True)
-class ByGateway(Leave):
+class ByGateway(GoOutside):
     """Use one of these egress gateways. There is at least one, and none is drained."""
 
     gateways: Sequence[Service]
 
 
 @dataclass(frozen=True, slots=True)
-class ByEngine(Leave):
+class ByEngine(GoOutside):
     """Use the container engine's network, which may still drop the connection."""
 
     #: The container that has the address, if the table knows one.

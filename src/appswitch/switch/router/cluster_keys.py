@@ -121,7 +121,7 @@ class ClusterKeys:
         self._usage.add(ring.primary, node.sealed - self._counted, hosts)
         self._counted = node.sealed
         if (counts := self._usage.to_save(hosts)) is not None:
-            self._send(messages.WearChanged({name: count for name, count in counts.items() if ring.has(name)}))
+            self._send(messages.KeyUsageChanged({name: count for name, count in counts.items() if ring.has(name)}))
         if (count := self._usage.to_broadcast(ring.primary)) is not None:
             self._replication.broadcast(self._mirror.set_key_usage(ring.primary, count))
 

@@ -111,7 +111,9 @@ class SerfMember:
             joined = [await self._join(seed) for seed in dict.fromkeys(wanted)]
             if any(joined):
                 # The seed may not know that this host left earlier, while other members still list it as left.
-                others = [member.name for member in self.node.members() if member.reachable and member.name != self._name]
+                others = [
+                    member.name for member in self.node.members() if member.reachable and member.name != self._name
+                ]
                 for name in random.sample(others, min(_MAX_SYNC_MEMBERS, len(others))):
                     await self.node.sync(name)
             await asyncio.sleep(_RETRY_INTERVAL)

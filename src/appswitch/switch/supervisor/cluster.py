@@ -299,8 +299,8 @@ class Cluster:
                 self._confirm_keys()
             case messages.SerfKeysChanged(changed) if member and member.serf is not None:
                 self._update(replace(member, serf=replace(member.serf, keys=changed)))
-            case messages.WearChanged(wear) if member and not self._leaving:
-                self._update(replace(member, wear=wear))
+            case messages.KeyUsageChanged(counts) if member and not self._leaving:
+                self._update(replace(member, wear=counts))
             case messages.KeyReply(number, reply):
                 self._answer(number, reply)
             case messages.MembersChanged(addresses, peers) if member and not self._leaving:

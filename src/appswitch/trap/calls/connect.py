@@ -1,6 +1,6 @@
 """Handles a program's trapped connect(2): validates it as the kernel would, and executes the routing decision.
 
-That is `Reach` (a service's instances), `ByGateway` or `Leave` (the outside), `Deny` or `Refuse`. A refusal is a real
+That is `Reach` (a service's instances), `ByGateway` or `GoOutside`, `Deny` or `Refuse`. A refusal is a real
 connect() to a closed port in the program's own namespace, so the kernel gives the usual poll events and SO_ERROR.
 A *native* socket is one that the program created and we have not replaced. An `End` is our record of a connected
 socket, a `Note` has a connection's virtual addresses, and a *carrier* is a Unix connection that brings a listener both.
@@ -26,7 +26,7 @@ from appswitch.model.address import is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.results import ByGateway, Decision, Deny, Leave, Reach, Refuse
+from appswitch.model.routing.results import ByGateway, Decision, Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
@@ -244,7 +244,7 @@ def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision
         attempt.cluster_ip = None  # the gateway gets the address that the program sees
         flow = attempt.flow(destination, port).decided(decision)
         GatewayConnect(_in_background(attempt, destination, port), decision, flow, attempt.started_at).start()
-    elif isinstance(decision, Leave):
+    elif isinstance(decision, GoOutside):
         egress.connect(attempt, destination, port, attempt.flow(destination, port).decided(decision))
     elif isinstance(decision, Refuse) and decision.error == errno.ECONNREFUSED and not decision.cluster_ip:
         _refuse_unless_unlisted(attempt, destination, port, decision)

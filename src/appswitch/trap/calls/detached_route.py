@@ -17,7 +17,7 @@ from appswitch.linux import clock, namespace, placeholder, sock_diag
 from appswitch.model.address import pack
 from appswitch.model.flow import NO_LISTENER, Flow
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.results import ByGateway, Deny, Leave, Reach, Refuse, found_service
+from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Reach, Refuse, found_service
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.calls import unknown_port
 from appswitch.trap.program import TrappedProgram, read_options
@@ -54,7 +54,7 @@ def execute(
         to_service(decision, port)
     elif isinstance(decision, ByGateway):
         GatewayConnect(connect, decision, flow().decided(decision), started_at).start()
-    elif isinstance(decision, Leave) and direct is not None:
+    elif isinstance(decision, GoOutside) and direct is not None:
         direct(flow().decided(decision))
     else:
         failure = decision if isinstance(decision, Deny | Refuse) else Refuse(NO_LISTENER)

@@ -20,12 +20,12 @@ def test_the_highest_count_is_no_less_than_all_packets(steps: list[tuple[int, in
 
 
 def test_the_count_survives_a_restart_and_is_rarely_written() -> None:
-    wear, kept, written = KeyUsage({}), {}, 0
+    usage, kept, written = KeyUsage({}), {}, 0
     for _ in range(10000):
-        wear.add("k", 1, 3)
-        if (found := wear.to_save(3)) is not None:
+        usage.add("k", 1, 3)
+        if (found := usage.to_save(3)) is not None:
             kept, written = found, written + 1
-        assert kept["k"] >= wear.count_of("k")
+        assert kept["k"] >= usage.count_of("k")
     assert written < 5
     again = KeyUsage(kept)
     assert again.count_of("k") >= 30000 > again.count_of("other") == 0
