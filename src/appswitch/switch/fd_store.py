@@ -35,6 +35,9 @@ FORMAT = 6
 #: The earlier formats that this version can take over.
 EARLIER_FORMATS = (1, 2, 3, 4, 5)
 
+#: Names for the keys above whose spelling does not say what they mean.
+STOPPING_KEY, UPGRADING_KEY, CHILDREN_KEY = "end", "way", "staff"
+
 
 @dataclass(slots=True)
 class StoredItem:

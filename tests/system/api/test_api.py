@@ -14,8 +14,7 @@ import pytest
 
 from appswitch.client import ApiError, Client, GapWarning
 from appswitch.control.requests import ListFlows
-from appswitch.switch.api import streams
-from appswitch.switch.api.routes import ROUTES, ApiRoute
+from appswitch.switch.api.routes import ROUTES, ApiRoute, follow
 from appswitch.switch.other_hosts import ON_BEHALF
 from support.hosts import Hosts
 from support.modes import MODES, MYSELF, ORDINARY, Person
@@ -108,7 +107,7 @@ def test_streams_deliver_only_new_records(shop: Shop) -> None:
 def test_a_stream_warns_of_missing_records() -> None:
     found = {"flows": [1], "cursor": "", "lost": 3, "warnings": ["two is silent"]}
     lost = {"warning": "3 flows arrived too fast and were lost"}
-    batches = streams.follow(lambda _: found, ListFlows())
+    batches = follow(lambda _: found, ListFlows())
     assert next(batches) == [{"warning": "two is silent"}, lost, 1]
     assert next(batches) == [lost, 1]
 

@@ -2,6 +2,9 @@
 
 `openapi` generates its schemas from them, so the class names, docstrings and annotations here are published. A later
 version may add keys. Times are ISO 8601 in UTC. A key that ends in `_s` or `_us` holds seconds or microseconds.
+
+A *switch* is the AppSwitch daemon of one host, and its *workers* are the processes that answer programs' trapped system
+calls. `vip` is a program's virtual IP. A *part* is one program of an application that `appswitch app` runs.
 """
 
 from typing import Annotated, Any, NotRequired, TypedDict
@@ -10,7 +13,7 @@ from typing import Annotated, Any, NotRequired, TypedDict
 WARNINGS = "AppSwitch-Warnings"
 
 Tags = Annotated[list[str], "Each is KEY=VALUE."]
-EngineTags = Annotated[list[str], "Of a container with scoped names: engine.access and engine.network, as KEY=VALUE."]
+EngineTags = Annotated[list[str], "The tags engine.access and engine.network, which name a container's networks."]
 Time = Annotated[str, "ISO 8601, in UTC."]
 Host = Annotated[str | None, "The host's name in its cluster; null outside a cluster."]
 Part = Annotated[str | None, "`api` for the part shop/api of an application; null for other programs."]
@@ -31,20 +34,20 @@ class Process(TypedDict):
 
 
 class Status(TypedDict):
-    """How the switch fares."""
+    """The state of the switch."""
 
     version: str
-    core: Annotated[dict[str, Any], "Whether the compiled core is used, and why not."]
-    launched: Annotated[int, "Programs that the compiled launcher has started since the supervisor began."]
+    core: Annotated[dict[str, Any], "Whether the workers use the optional C implementation, and if not, why."]
+    launched: Annotated[int, "Programs that the C version of `run` has started since the supervisor process began."]
     run_dir: str
-    range: Annotated[str, "Of the virtual IPs of names."]
+    range: Annotated[str, "The network from which names get their virtual IPs."]
     log: str | None
     uptime_s: float
     programs: int
     services: int
-    traps: int
-    denied: int
-    strangers: int
+    traps: Annotated[int, "System calls trapped."]
+    denied: Annotated[int, "Connections denied by policy."]
+    strangers: Annotated[int, "Connections from outside AppSwitch that were closed."]
     workers: int
     restarts: int
     capabilities: Annotated[list[str], "What this version of the switch supports."]
@@ -61,7 +64,7 @@ class Status(TypedDict):
 
 
 class Program(TypedDict):
-    """What `run` started, with all its children."""
+    """A process that `appswitch run` started, with all its children."""
 
     id: Annotated[int | None, "Null when it has outlived its switch."]
     pid: int
@@ -75,7 +78,7 @@ class Program(TypedDict):
     command: str
     since: Time
     services: Annotated[list[int], "Its ports."]
-    fenced: str | None
+    fenced: Annotated[str | None, "Why it has a worker of its own, if it has one."]
     generator: Annotated[str | None, "How its calls are trapped: seccomp, ptrace or kernel."]
     problem: NotRequired[str]
     options: NotRequired[Annotated[dict[str, Any], "As given to `run`; only in an inspection."]]
@@ -104,7 +107,7 @@ class Service(TypedDict):
     state: Annotated[str, "up, slow, stalled, starting, unhealthy, draining, stopping or denied."]
     state_reason: Annotated[str | None, "Known on the instance's own host."]
     uid: int
-    gateways: Annotated[list[dict[str, Any]], "Those that publish it: host, addresses, problem."]
+    gateways: Annotated[list[dict[str, Any]], "The gateways that publish it: host, addresses, problem."]
     published: Annotated[list[str], "Ports of this host that lead to it, as ip:port or as the URL of `run --open`."]
 
 
@@ -147,7 +150,7 @@ class Denial(TypedDict):
     destination: str
     port: int
     rule: str
-    count: Annotated[int, "How often it happened between first and time."]
+    count: Annotated[int, "How often it happened between `first` and `time`."]
     first: Time
     program: ProgramId
     tags: Tags
@@ -163,26 +166,28 @@ class Member(TypedDict):
     since: Time
     services: int | None
     programs: int | None
-    own: bool
-    drained: Annotated[bool, "By `drain --host`. Hosts of version 0.2.0 do not report it."]
+    own: Annotated[bool, "It is the host that answers."]
+    drained: Annotated[bool, "After `drain --host`, it gets no new connections. Version 0.2.0 does not report this."]
     standby: Annotated[bool, "Its switch went down while programs ran; the next one adopts them."]
     version: str | None
     kind: Annotated[str, "switch or serf."]
     tags: dict[str, str]
     policy: Annotated[str | None, "The id of the policy in force there."]
     policy_error: Annotated[dict[str, str] | None, "The id of a policy that it cannot read or save, and why."]
-    policy_cut: Annotated[dict[str, Any] | None, "What `--cut` of its policy did there: id, ended, unjudged."]
+    policy_cut: Annotated[
+        dict[str, Any] | None, "The result of `policy apply --cut`: id, connections `ended`, `unjudged` ones left open."
+    ]
     groups_only: Annotated[bool, "Its version does not support policies."]
     gateway: Annotated[list[str], "Its roles: ingress, egress."]
 
 
 class Inspection(TypedDict):
-    """All that is known of one service or program."""
+    """The details of one service or program."""
 
     name: str | None
     part: Part
     vip: str
-    owners: list[int]
+    owners: Annotated[list[int], "The uids of its programs."]
     tags: Tags
     engine_tags: EngineTags
     programs: list[Program]
@@ -192,12 +197,12 @@ class Inspection(TypedDict):
 
 
 class ResolvedPort(TypedDict):
-    """What a connect to one port would come to."""
+    """The predicted result of connecting to one port."""
 
     port: int
     decision: Annotated[str, "allowed, denied, refused, outside or switch."]
     rule: str
-    line: Annotated[int | None, "Of the rule in the policy."]
+    line: Annotated[int | None, "The rule's line in the policy."]
     audit: bool
     error: Annotated[str | None, "What connect() would fail with."]
     balance: str | None
@@ -205,7 +210,7 @@ class ResolvedPort(TypedDict):
 
 
 class Resolution(TypedDict):
-    """What a connect to a name would come to."""
+    """The predicted result of connecting to a name."""
 
     name: str | None
     vip: str
@@ -218,7 +223,7 @@ class Key(TypedDict):
 
     key: Annotated[str, "Its name, which is not secret."]
     primary: bool
-    worn: Annotated[float | None, "From 0 to 1."]
+    worn: Annotated[float | None, "The fraction of its encryption limit that it has used, from 0 to 1."]
     hosts: Annotated[int, "How many hosts have it."]
     of: Annotated[int, "How many hosts there are."]
     missing: list[dict[str, str]]
@@ -231,7 +236,7 @@ class Policy(TypedDict):
     id: str
     current: bool
     overruled: Annotated[bool, "The version in force was applied on a host that had not received this one."]
-    cut: bool
+    cut: Annotated[bool, "It was applied with `--cut`, which closes the open connections that it denies."]
     time: Time
     user: str
     host: Host
@@ -240,7 +245,7 @@ class Policy(TypedDict):
 
 
 class Flow(TypedDict):
-    """One connect, or the start of one conversation over UDP, or a name that did not resolve (port 0, failed)."""
+    """One connection attempt, the start of a UDP conversation, or a failed DNS lookup (port 0, verdict failed)."""
 
     time: Time
     client: str
@@ -252,7 +257,7 @@ class Flow(TypedDict):
     port: int
     protocol: str
     instance: int | None
-    host: Annotated[str | None, "Of the instance."]
+    host: Annotated[str | None, "The instance's host."]
     transport: str | None
     verdict: Annotated[str, "allowed, audit, denied, refused or failed."]
     rule: Annotated[str | None, "The rule that decided, or why it failed."]
@@ -260,7 +265,7 @@ class Flow(TypedDict):
 
 
 class Event(TypedDict):
-    """Something came, went or changed."""
+    """Something was added (`came`), removed (`went`) or changed."""
 
     time: Time
     host: Host
@@ -271,20 +276,20 @@ class Event(TypedDict):
 
 
 class Gap(TypedDict):
-    """A line of a stream that says what the stream lacks."""
+    """A line of a stream that warns of missing records."""
 
     warning: str
 
 
 class Load(TypedDict):
-    """What happened in the seconds that were asked for, and what is open now."""
+    """The connection attempts in the requested period, and the connections that are open now."""
 
     connects: int
     connects_per_s: float
     refusals: int
     refusals_per_s: float
-    reason: Annotated[str | None, "Of the last refusal."]
-    refused_port: Annotated[int | None, "Of the last refusal."]
+    reason: Annotated[str | None, "The reason for the last refusal."]
+    refused_port: Annotated[int | None, "The port of the last refusal."]
     denied: Annotated[int, "The refusals that policy caused. Hosts of version 0.2.0 do not report it."]
     unresolved: Annotated[int, "The refusals that are failed DNS lookups."]
     dns_name: Annotated[str | None, "The name that a client looked up to get this outside address."]
@@ -311,7 +316,7 @@ class Link(Load):
 
 
 class Traffic(TypedDict):
-    """Who talks to whom."""
+    """The load of each service, and of each pair of client and service."""
 
     services: list[ServiceLoad]
     links: list[Link]

@@ -133,11 +133,8 @@ def _cluster_metrics(cluster: Row, members: list[Row]) -> Iterator[Family]:
     samples = [Sample({"state": state}, tunnels[state]) for state in ("up", "down", "unknown")]
     yield Family("cluster_tunnels", "gauge", "Hosts of a secure cluster, by the state of their tunnel.", samples)
     if cluster.get("key"):
-        yield _gauge(
-            "key_wear_ratio",
-            "Fraction of its encryption limit that the cluster's key has used.",
-            cluster["key"]["worn"],
-        )
+        help_text = "Fraction of its encryption limit that the cluster's key has used."
+        yield _gauge("key_wear_ratio", help_text, cluster["key"]["worn"])
 
 
 def _instances(instances: list[Row]) -> Family:
@@ -172,9 +169,8 @@ def _histogram(row: Row) -> Iterator[Sample]:
 def _counter_metrics(counts: Mapping[str, int]) -> Iterator[Family]:
     ungrouped = dict(DESCRIPTIONS)
     for name, help_text, label, sources in _COUNTER_GROUPS:
-        yield Family(
-            name, "counter", help_text, [Sample({label: value}, counts[key]) for value, key in sources.items()]
-        )
+        samples = [Sample({label: value}, counts[key]) for value, key in sources.items()]
+        yield Family(name, "counter", help_text, samples)
         for key in sources.values():
             del ungrouped[key]
     for name, help_text in ungrouped.items():

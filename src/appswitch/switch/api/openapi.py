@@ -64,7 +64,7 @@ def _parameter(route: ApiRoute, parameter: Parameter) -> Schema:
         "name": parameter.name,
         "in": "path" if in_path else "query",
         "required": in_path,
-        "description": parameter.meaning,
+        "description": parameter.description,
         "schema": schema,
     }
 

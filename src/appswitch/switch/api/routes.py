@@ -6,14 +6,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from http import HTTPStatus
 from typing import Any
 from urllib.parse import parse_qs, unquote
 
-from appswitch.control import listings
+from appswitch.control import listings, wire
 from appswitch.control.requests import (
     ControlRequest,
     GetStatus,
@@ -33,7 +34,7 @@ from appswitch.control.requests import (
 from appswitch.model import app_tags
 from appswitch.model.event import KINDS
 from appswitch.model.flow import DEFAULT_LIMIT, MAX_LIMIT, VERDICTS, matches
-from appswitch.switch.api import documents, streams
+from appswitch.switch.api import documents
 from appswitch.switch.api.web import HttpRefusal
 from appswitch.text.number import whole
 
@@ -42,6 +43,8 @@ Ask = Callable[[ControlRequest], Any]
 Arguments = dict[str, Any]
 Handler = Callable[[Ask, Arguments], Any]
 _BOOLEANS = {"true": True, "1": True, "": True, "false": False, "0": False}
+#: Seconds between two polls of a stream.
+_POLL_INTERVAL = 0.25
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,7 +55,7 @@ class Parameter:
     """
 
     name: str
-    meaning: str
+    description: str
     kind: Any = str
     maximum: int = 0
     choices: tuple[str, ...] = ()
@@ -121,38 +124,58 @@ def _services(ask: Ask, arguments: Arguments) -> Any:
     ]
 
 
+def follow(ask: Ask, query: HistoryQuery) -> Iterator[list[Any]]:
+    """Return an endless iterator of batches: first the rows that match `query`, then the new rows of each poll.
+
+    A batch is often empty. New warnings and lost records appear in it as {"warning": ...} rows.
+    """
+
+    def batches(result: wire.Message) -> Iterator[list[Any]]:
+        reported: list[str] = []
+        while True:
+            gaps = [warning for warning in result["warnings"] if warning not in reported]
+            if result["lost"]:
+                gaps.append(f"{result['lost']} {query.op} arrived too fast and were lost")
+            reported = result["warnings"]
+            yield [*({"warning": warning} for warning in gaps), *result[query.op]]
+            time.sleep(_POLL_INTERVAL)
+            result = ask(query | HistoryQuery(seconds=None, limit=MAX_LIMIT, cursor=result["cursor"]))
+
+    return batches(ask(query))  # the first query runs now, so that a refusal still determines the HTTP status
+
+
 def _history_routes(
     kind: type[HistoryQuery], subject: str, document: Any, *filters: Parameter, all_hosts: bool = False
 ) -> tuple[ApiRoute, ApiRoute]:
-    """Return the list route and the stream route for flows or for events."""
-    name = kind.op
+    """Return the list route and the stream route for flows (connection attempts) or for events."""
+    name = kind.op  # "flows" or "events"
     parameters = (
         *filters,
         _SECONDS,
         Parameter(
             "limit",
-            f"The maximum number, newest kept. A list has {DEFAULT_LIMIT} by default, or the most with seconds.",
+            f"Return only the newest N. A list has {DEFAULT_LIMIT} by default, or the maximum if seconds is given.",
             int,
             MAX_LIMIT,
         ),
-        replace(_ALL_HOSTS, meaning=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
+        replace(_ALL_HOSTS, description=f"Ask all hosts of the cluster; {str(all_hosts).lower()} by default."),
     )
 
-    def build_query(arguments: Arguments, limit: int) -> HistoryQuery:
-        return kind(all_hosts=all_hosts, limit=MAX_LIMIT if "seconds" in arguments else limit) | kind(**arguments)
+    def build_query(arguments: Arguments, default_limit: int) -> HistoryQuery:
+        defaults = kind(all_hosts=all_hosts, limit=MAX_LIMIT if "seconds" in arguments else default_limit)
+        return defaults | kind(**arguments)
 
     def listing(ask: Ask, arguments: Arguments) -> Any:
         return ask(build_query(arguments, DEFAULT_LIMIT))[name]
 
-    def follow(ask: Ask, arguments: Arguments) -> Any:
-        return streams.follow(ask, build_query(arguments, 0))
+    def stream(ask: Ask, arguments: Arguments) -> Any:
+        return follow(ask, build_query(arguments, default_limit=0))
 
     summary = f"{subject}, one on each line as they happen. Past ones come first if seconds or limit is given."
+    line = document | documents.Gap
     return (
         ApiRoute(f"/v1/{name}", name, f"{subject}, the oldest first.", list[document], listing, parameters),
-        ApiRoute(
-            f"/v1/{name}/stream", f"{name} -f", summary, document | documents.Gap, follow, parameters, stream=True
-        ),
+        ApiRoute(f"/v1/{name}/stream", f"{name} -f", summary, line, stream, parameters, stream=True),
     )
 
 
@@ -198,7 +221,7 @@ ROUTES = (
         "The processes that listen at a port.",
         list[documents.PortOwner],
         _forward(ListPrograms, listings.programs),
-        (Parameter("port", "Of TCP or UDP, or a published one.", int, 65535),),
+        (Parameter("port", "A program's TCP or UDP port, or a host port at which one is published.", int, 65535),),
     ),
     ApiRoute(
         "/v1/inspect/{target}",
@@ -252,7 +275,7 @@ ROUTES = (
     ),
     *_history_routes(
         ListFlows,
-        "Connects and conversations",
+        "Connection attempts and UDP conversations",
         documents.Flow,
         Parameter("client", "A name, a pattern such as web-*, or an address."),
         Parameter("service", "A name, a pattern or an address."),

@@ -85,9 +85,8 @@ class HttpServer:
 
     def __init__(self, applications: Mapping[socket.socket, Application]) -> None:
         self._applications = applications
-        self._connection_counts: dict[socket.socket, Counter[int | str]] = {
-            listener: Counter() for listener in applications
-        }
+        #: For each listener, the number of open connections by peer: a uid on a Unix socket, or else an IP address.
+        self._open: dict[socket.socket, Counter[int | str]] = {listener: Counter() for listener in applications}
         self._lock = threading.Lock()
 
     def serve(self, idle_timeout: float | None = None) -> None:
@@ -97,9 +96,8 @@ class HttpServer:
         for listener in listeners.values():
             listener.setblocking(False)
             poll.register(listener, select.POLLIN)
-        while (ready := poll.poll(None if idle_timeout is None else 1000 * idle_timeout)) or any(
-            self._connection_counts.values()
-        ):
+        timeout_ms = None if idle_timeout is None else 1000 * idle_timeout
+        while (ready := poll.poll(timeout_ms)) or any(self._open.values()):
             for fd, events in ready:
                 if events & select.POLLHUP:
                     return
@@ -114,7 +112,7 @@ class HttpServer:
             return
         peer = wire.peer_credentials(sock)[1] if sock.family == socket.AF_UNIX else address[0]
         with self._lock:
-            counts = self._connection_counts[listener]
+            counts = self._open[listener]
             if counts.total() < MAX_CONNECTIONS and counts[peer] < MAX_CONNECTIONS_PER_PEER:
                 with suppress(RuntimeError):  # no thread can be started
                     threading.Thread(target=self._serve_connection, args=(listener, sock, peer), daemon=True).start()
@@ -131,7 +129,7 @@ class HttpServer:
                 _handle_request(sock, self._applications[listener], peer if isinstance(peer, int) else None)
         finally:
             with self._lock:
-                self._connection_counts[listener] -= Counter([peer])
+                self._open[listener] -= Counter([peer])
 
 
 def _handle_request(sock: socket.socket, application: Application, uid: int | None) -> None:

@@ -1,19 +1,19 @@
 """Implements `policy apply --cut`: closes open TCP connections that the policy denies.
 
 The relay (UDP) and gateway processes are woken to do the same. An *end* is one side of a connection. Each host checks
-all its ends, of clients and servers, so a connection is closed even if the other end is unreachable. Ends are visited
-in the order in which they move (held by a worker, in the listen queue, accepted), so that none is missed.
+all its ends, of clients and servers, so a connection is closed even if the other end is unreachable. A server's end is
+first held by a *worker* (the process that answers programs' system calls), then waits in the listener's queue, and is
+then accepted. Ends are visited in that order, so that none is missed.
 """
 
 from __future__ import annotations
 
-import glob
+import logging
 import os
 import socket
 from collections.abc import Iterable
 from dataclasses import replace
 from functools import cache, partial
-from typing import NamedTuple
 
 from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import sock_diag
@@ -24,36 +24,28 @@ from appswitch.switch.policy import cut_sockets
 from appswitch.switch.policy.cut_peers import EXITED, ConnectionKey, PeerResolver
 from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import outcomes
+from appswitch.switch.policy.exchange import CutReport
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import changes
-from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, End, read_ends
+from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, End
 from appswitch.table.policy import CUT
 from appswitch.table.store import Table
 from appswitch.trap import queue_export
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.program import cookie_of
 
+log = logging.getLogger("appswitch.policy")
+
 _DNS_PORT = 53
 
 
-class CutResult(NamedTuple):
-    """The number of TCP connections closed, and a message for each that stays open unchecked or could not be closed."""
-
-    ended: int
-    unjudged: list[str]
-
-
-def cut(view: View, table: Table) -> CutResult:
+def cut(view: View, table: Table, version_id: str) -> CutReport:
     """Close this host's connections that the policy denies, and wait for the relay and the gateway to do so."""
     sweep = _Sweep(view, table)
     try:
         try:  # read these first, because a reset hides them
-            queued = [
-                connection.end
-                for connection in kernel_sockets.connections(table.directory)
-                if connection.has_queued_data
-            ]
+            queued = [each.end for each in kernel_sockets.connections(table.directory) if each.has_queued_data]
         finally:
             changes.wake(table.directory, CUT)
         sweep.run(queued)
@@ -61,7 +53,11 @@ def cut(view: View, table: Table) -> CutResult:
         sweep.problems.append(f"not all connections were checked: {error.strerror or error}")
     if not changes.wait_until_handled(table.directory, CUT, queue_export.TIMEOUT):
         sweep.problems.append("UDP conversations were not checked yet: the relay or the gateway does not answer")
-    return sweep.result()
+    report = sweep.report(version_id)
+    log.info("connections that the policy denies, and that were cut: %d", report.ended)
+    for line in report.unjudged:
+        log.warning("--cut: %s", line)
+    return report
 
 
 class _Sweep:
@@ -101,14 +97,13 @@ class _Sweep:
             if not allowed:
                 self._warn(end, unknown_reason or "it is denied, but its socket is out of the switch's reach")
 
-    def result(self) -> CutResult:
+    def report(self, version_id: str) -> CutReport:
         lines = sorted(line for key, line in self._warnings.items() if key not in self._settled)
-        return CutResult(len(self._closed), self.problems + lines)
+        return CutReport(version_id, len(self._closed), self.problems + lines)
 
     def _read_ends(self) -> dict[int, End]:
         """Reload this host's programs, and return the recorded ends of their connections by cookie."""
-        paths = glob.glob(f"{glob.escape(self._view.run_dir.state)}/ends-*")
-        stored = [end for path in paths for end in read_ends(path)]
+        stored = cut_sockets.recorded_ends(self._view)
         stored += [connection.end for connection in kernel_sockets.connections(self._table.directory)]
         # The view may be seconds old: programs may have started or been retagged since.
         for number, record in self._table.programs().items():
@@ -149,9 +144,8 @@ class _Sweep:
                         self._peers.add([end])
                         self._visit(end, sock, queued=True)
         except OSError as error:
-            self.problems.append(
-                f"connections waiting {location}: the worker did not list them ({error.strerror or error})"
-            )
+            reason = error.strerror or error
+            self.problems.append(f"connections waiting {location}: the worker did not list them ({reason})")
 
     def _visit(self, end: End, sock: socket.socket, *, queued: bool) -> None:
         """Close `sock` if the policy denies its connection. `queued` means that the server has not accepted it yet."""
@@ -184,8 +178,8 @@ class _Sweep:
         if port == _DNS_PORT and not end.server:  # the switch answers DNS itself
             return True, ""
         own_party = self._access.party(self._entries[end.program].identity)
-        for exact in (False, True):
-            peers = self._peers.candidates(end, real_peer, exact=exact)
+        for thorough in (False, True):
+            peers = self._peers.candidates(end, real_peer, thorough=thorough)
             verdicts = {
                 allowed for peer in peers for allowed in self._outcomes(own_party, peer, port, serving=end.server)
             }
@@ -195,7 +189,7 @@ class _Sweep:
 
     def _connection_key(self, end: End) -> ConnectionKey | int:
         """Return a key that identifies the connection, so that its two ends are counted once."""
-        return end.cookie if end.kind in HOST_NETWORK_KINDS else self._peers.key(end)
+        return end.cookie if end.kind in HOST_NETWORK_KINDS else self._peers.connection_key(end)
 
     def _warn(self, end: End, reason: str) -> None:
         self._warnings[self._connection_key(end)] = f"{self._describe(end)}: {reason}"

@@ -1,10 +1,13 @@
-"""Identifies the program at the other end of an open connection, with its current tags.
+"""Identifies the program at the other end of an open connection, so that `policy apply --cut` can check its tags.
 
-`policy apply --cut` uses this to find the open connections that a new policy denies, and closes ("cuts") them.
-The service table has no row for a client, or for a server that has closed its listener. So the peer's host is asked for
-its programs and, if several match, for their connections. An `End` is one side of a connection as its program sees it,
-with virtual addresses; `real_peer` is its socket's actual peer. A `Party` has the attributes that policy rules match. A
-*sandbox* is a container's network namespace, and `routed` marks a connection to the address that its engine assigned.
+A connection records only virtual IPs, and several programs on several hosts may share one. So the search narrows down
+in steps: the hosts that may have the peer, their programs with that virtual IP, and the one that holds the opposite
+side of the connection. Other hosts are asked over the network. If one does not reply, the service table is used, which
+has its listeners and its *claims* (names and virtual IPs in use), but not the tags of its clients.
+
+An `End` is one side of a connection as its program sees it: `local` and `peer` are (virtual IP, port). Its `kind` is
+REMOTE between hosts, and INGRESS or EGRESS from or to the outside. `real_peer` is the (IP, port) that its socket is
+actually connected to, if known. A `Party` has the attributes of a program that policy rules match.
 """
 
 from __future__ import annotations
@@ -42,26 +45,30 @@ ConnectionKey = tuple[bytes, Address, Address]
 
 
 class PeerResolver:
-    """Finds possible peers. Call `refresh` after changing `entries`. `existing` maps socket cookies to real peers."""
+    """Finds the possible peers of this host's ends.
+
+    `entries` are this host's programs by number: call `refresh` after changing them. `open_sockets` maps the cookie
+    (SO_COOKIE) of each open socket to its real peer.
+    """
 
     def __init__(
-        self, view: View, table: Table, entries: Mapping[int, ProgramEntry], existing: Mapping[int, Address | None]
+        self, view: View, table: Table, entries: Mapping[int, ProgramEntry], open_sockets: Mapping[int, Address | None]
     ) -> None:
-        self._view, self._table, self._existing = view, table, existing
-        self._access = table.policy.access()
-        self._entries = entries
+        self._view, self._table, self._entries, self._open_sockets = view, table, entries, open_sockets
+        self._access, self._members = table.policy.access(), table.members()
+        #: The names of the cluster's hosts by real IP address.
         self._hosts_at: dict[bytes, list[str]] = defaultdict(list)
-        self._members = table.members()
         for name, member in self._members.items():
+            # A host that has left "on standby" still runs programs.
             if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
                 self._hosts_at[_pack_address(member["address"])].append(_THIS_HOST if member["own"] else name)
-        endpoints = [
-            gateway.connections.address for gateway in gateways.gateways(table.records, "") if gateway.connections
-        ]
+        endpoints = [each.connections.address for each in gateways.gateways(table.records, "") if each.connections]
         self._egress_gateways = {(_pack_address(address), port) for address, port in endpoints}
         #: Programs by host and number. The value is None for a host that has not replied.
         self._programs: dict[str, dict[int, Party] | None] = {}
+        #: (connection, is the server's end) -> {socket cookie: program number}
         self._local_ends: dict[tuple[ConnectionKey, bool], dict[int, int]] = defaultdict(dict)
+        #: host -> {(local address, peer address, is the server's end): program numbers}
         self._remote_ends: dict[str, dict[tuple[str, str, bool], set[int]]] = {}
 
     def refresh(self) -> None:
@@ -75,90 +82,98 @@ class PeerResolver:
     def add(self, ends: Iterable[End]) -> None:
         """Register ends on this host, so that each can be found from the opposite end."""
         for end in ends:
-            self._local_ends[self.key(end), end.server][end.cookie] = end.program
+            self._local_ends[self.connection_key(end), end.server][end.cookie] = end.program
 
     def prefetch_programs(self, ends: Iterable[End]) -> None:
         """Query the remote hosts of these ends in parallel, so that their timeouts do not add up."""
-        real_peers = filter(None, (self._existing.get(end.cookie) for end in ends if end.kind == REMOTE))
+        real_peers = filter(None, (self._open_sockets.get(end.cookie) for end in ends if end.kind == REMOTE))
         self._load_programs({host for real_peer in real_peers for host in self._hosts_at.get(real_peer[0], ())})
 
-    def key(self, end: End) -> ConnectionKey:
+    def connection_key(self, end: End) -> ConnectionKey:
         client, server = (end.peer, end.local) if end.server else (end.local, end.peer)
-        return vip_and_destination(self._entries[end.program].identity, server[0])[0], client, server
+        return self._vip_for(end, server[0]), client, server
 
-    def candidates(self, end: End, real_peer: Address | None, *, exact: bool) -> list[PeerCandidate]:
-        """Return every possible peer of `end`, at least one. With `exact`, extra requests narrow the list down."""
-        sandboxes = self._table.sandboxes
+    def _vip_for(self, end: End, address: bytes) -> bytes:
+        """Return the virtual IP that `address` means to the end's program. Loopback means its own."""
+        vip, _ = vip_and_destination(self._entries[end.program].identity, address)
+        return vip
+
+    def candidates(self, end: End, real_peer: Address | None, *, thorough: bool) -> list[PeerCandidate]:
+        """Return every possible peer of `end`, at least one. With `thorough`, extra requests narrow the list down."""
+        # A container's network namespace (*sandbox*) also has addresses from its engine. Using one counts as `routed`.
+        sandboxes, peer_ip = self._table.sandboxes, end.peer[0]
         own_sandbox = sandboxes.get((self._table.program(end.program) or {}).get("sandbox", 0))
-        is_virtual = self._table.names_of(end.peer[0]) is not None
+        is_virtual = self._table.names_of(peer_ip) is not None
         is_external = own_sandbox is None and end.kind in (INGRESS, EGRESS)
-        if not (is_virtual or is_external) and (peer_sandbox := sandboxes.at(end.peer[0], own_sandbox)) is not None:
-            owners = () if end.kind in HOST_NETWORK_KINDS else self._local_owners(end, peer_sandbox.vip)
+        if not (is_virtual or is_external) and (peer_sandbox := sandboxes.at(peer_ip, own_sandbox)) is not None:
+            owners = () if end.kind in HOST_NETWORK_KINDS else self._local_peers(end, peer_sandbox.vip)
             parties = [self._access.party(self._entries[number].identity) for number in owners]
             return [PeerCandidate(party, routed=True) for party in parties or [peer_sandbox.party(self._access)]]
         routed = own_sandbox is not None and end.server and own_sandbox.attachment(end.local[0]) is not None
-        return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real_peer, exact)]
+        return [peer._replace(routed=routed) for peer in self._by_virtual_ip(end, real_peer, thorough)]
 
-    def _by_virtual_ip(self, end: End, real_peer: Address | None, exact: bool) -> list[PeerCandidate]:
+    def _by_virtual_ip(self, end: End, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
         """Return the possible peers of a connection that does not use a container engine's address."""
-        outside, entry = PeerCandidate(outsider(end.peer[0])), self._entries[end.program]
-        if end.kind in (INGRESS, EGRESS) or (
-            end.kind == REMOTE and not end.server and real_peer in self._egress_gateways
-        ):
+        outside, vip = PeerCandidate(outsider(end.peer[0])), self._vip_for(end, end.peer[0])
+        is_remote_client = end.kind == REMOTE and not end.server
+        if end.kind in (INGRESS, EGRESS) or (is_remote_client and real_peer in self._egress_gateways):
             return [outside]
-        vip, hosts = vip_and_destination(entry.identity, end.peer[0])[0], [_THIS_HOST]
-        if end.kind == REMOTE:
-            # A host with several addresses may connect from any of them.
-            hosts = (
-                self._hosts_at.get(real_peer[0] if real_peer else b"")
-                or sorted({claim.host for claim in self._table.claims(vip)})
-                or [_THIS_HOST, *other_hosts.names(self._table)]
-            )
-            self._load_programs(hosts)
-        if exact and len(hosts) > 1:  # with `--generator kernel`, a socket does not reveal its real peer
+        hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
+        if thorough and len(hosts) > 1:
             hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
-        peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, exact)]
+        peers = [peer for host in hosts for peer in self._on_host(host, end, vip, real_peer, thorough)]
         peers = peers or [PeerCandidate(Party(address=_unambiguous(vip)), EXITED)]
-        may_use_gateway = end.kind == REMOTE and not end.server and entry.options.egress == GATEWAY
+        may_use_gateway = is_remote_client and self._entries[end.program].options.egress == GATEWAY
         if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
-            if real_peer is not None and is_loopback(
-                real_peer[0]
-            ):  # the gateway process forwards it for the program (linux/placeholder.py)
-                return [outside]
+            if real_peer is not None and is_loopback(real_peer[0]):
+                return [outside]  # this host's gateway process forwards it (linux/placeholder.py)
             peers.append(outside)  # it may have used an egress gateway that has since moved or failed
         return peers
 
+    def _possible_hosts(self, vip: bytes, real_peer: Address | None) -> list[str]:
+        """Return the hosts that may have the peer of a REMOTE end, and load their programs."""
+        # The real peer is unknown with `--generator kernel`, and a host with several addresses may connect from any.
+        hosts = (
+            self._hosts_at.get(real_peer[0] if real_peer else b"")
+            or sorted({claim.host for claim in self._table.claims(vip)})
+            or [_THIS_HOST, *other_hosts.names(self._table)]
+        )
+        self._load_programs(hosts)
+        return hosts
+
     def _has_other_end(self, host: str, end: End, vip: bytes) -> bool:
         if host == _THIS_HOST:
-            return bool(self._local_owners(end, vip))
-        return self._programs[host] is not None and bool(self._remote_owners(host, end))
+            return bool(self._local_peers(end, vip))
+        return self._programs[host] is not None and bool(self._remote_peers(host, end))
 
-    def _on_host(self, host: str, end: End, vip: bytes, real_peer: Address | None, exact: bool) -> list[PeerCandidate]:
+    def _on_host(self, host: str, end: End, vip: bytes, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
         """Return the programs on `host` that may be the peer at the virtual IP `vip`."""
         programs = self._programs[host]
         if programs is None:
             return self._from_table(host, end, vip, real_peer)
-        if host == _THIS_HOST and (owners := self._local_owners(end, vip)):
+        if host == _THIS_HOST and (owners := self._local_peers(end, vip)):
             return [PeerCandidate(programs[number]) for number in owners]
+        # To an IPv4 peer, a program with an IPv6 virtual IP appears under a link-local address.
         numbers = {
             number
             for number, party in programs.items()
             if party.address == vip or (party.address and is_link_local(vip) and link_local(party.address) == vip)
         }
-        if exact and len(numbers) > 1:
+        if thorough and len(numbers) > 1:
             listening = {row.program for row in self._listeners(host, end, vip, real_peer)}
-            numbers = numbers & self._remote_owners(host, end) or numbers & listening or numbers
+            numbers = (numbers & self._remote_peers(host, end)) or (numbers & listening) or numbers
         return [PeerCandidate(programs[number]) for number in numbers]
 
-    def _local_owners(self, end: End, vip: bytes) -> set[int]:
+    def _local_peers(self, end: End, vip: bytes) -> set[int]:
         """Return the numbers of the local programs that hold the opposite end."""
-        if owners := self._local_ends.get((self.key(end), not end.server)):
-            # Ports are reused: a closed socket counts only if there is no open one.
-            return {owners[cookie] for cookie in owners if cookie in self._existing} or {owners[max(owners)]}
+        if by_cookie := self._local_ends.get((self.connection_key(end), not end.server)):
+            # Ports are reused: a closed socket counts only if there is no open one, and then the newest.
+            still_open = {number for cookie, number in by_cookie.items() if cookie in self._open_sockets}
+            return still_open or {by_cookie[max(by_cookie)]}
         is_health_check = end.server and end.kind != REMOTE and vip == self._entries[end.program].identity.vip
         return {end.program} if is_health_check else set()
 
-    def _remote_owners(self, host: str, end: End) -> set[int]:
+    def _remote_peers(self, host: str, end: End) -> set[int]:
         """Return the numbers of the programs on `host` that hold the opposite end. The host is asked only once."""
         if host not in self._remote_ends:
             owners = self._remote_ends[host] = defaultdict(set)
@@ -181,34 +196,19 @@ class PeerResolver:
         """Infer the peers from the service table, for a host that is too old to be asked or does not reply."""
         if rows := self._listeners(host, end, vip, real_peer):
             return [PeerCandidate(self._access.party(row)) for row in rows]
-        # A failed host's records are deleted, which would make it look like an old version.
-        is_old_version = self._access.groups_only(host) and self._members.get(host, {}).get("state") == "alive"
-        unknown_reason = (
-            f"host {host} {'is too old to tell' if is_old_version else 'does not tell'} the other program's tags"
-        )
-        if is_old_version and end.server:
+        # A failed host's records are deleted, which would make it look like a version from before policies.
+        is_old = self._access.groups_only(host) and self._members.get(host, {}).get("state") == "alive"
+        reason = f"host {host} {'is too old to tell' if is_old else 'does not tell'} the other program's tags"
+        if is_old and end.server:  # a client that also listens has its tags in the table
             client = remote_client(None, end.peer[0], (), self._entries[end.program].identity.vip)
-            tags = {row.tags for row in self._table.under(vip) if row.host == host}
-            return [PeerCandidate(client._replace(tags=tag_set)) for tag_set in tags] or [
-                PeerCandidate(client, unknown_reason)
-            ]
-        return [
-            PeerCandidate(
-                Party(
-                    claim.name or "",
-                    vip,
-                    (),
-                    claim.uid,
-                    self._access.user_name(host, claim.uid),
-                    host,
-                    False,
-                    is_old_version,
-                ),
-                unknown_reason,
-            )
-            for claim in self._table.claims(vip)
-            if claim.host == host
-        ] or [PeerCandidate(Party(address=_unambiguous(vip), host=host), unknown_reason)]
+            tag_sets = {row.tags for row in self._table.under(vip) if row.host == host}
+            return [PeerCandidate(client._replace(tags=tags)) for tags in tag_sets] or [PeerCandidate(client, reason)]
+        parties = []
+        for claim in self._table.claims(vip):
+            if claim.host == host:
+                user = self._access.user_name(host, claim.uid)
+                parties.append(Party(claim.name or "", vip, uid=claim.uid, user=user, host=host, groups_only=is_old))
+        return [PeerCandidate(party, reason) for party in parties or [Party(address=_unambiguous(vip), host=host)]]
 
     def _load_programs(self, hosts: Iterable[str]) -> None:
         unasked = [host for host in hosts if host not in self._programs]
@@ -226,7 +226,7 @@ class PeerResolver:
 
 
 def _pack_address(address: str) -> bytes:
-    return pack(address.partition("%")[0])
+    return pack(address.partition("%")[0])  # without an IPv6 zone
 
 
 def _unambiguous(vip: bytes) -> bytes | None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import fcntl
+import glob
 import os
 import select
 import socket
@@ -13,11 +14,17 @@ from contextlib import suppress
 from appswitch.linux import libc, namespace, pidfd, procfs, program_processes, sock_diag, sockaddr
 from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, for_each_diag_socket
+from appswitch.table.ends import End, read_ends
 
 Address = tuple[bytes, int]
 
 _AF_UNSPEC_ADDRESS = bytes(16)
 _SO_PEERNAME = 28
+
+
+def recorded_ends(view: View) -> list[End]:
+    """Return what the workers have recorded about their programs' connections. Some may be closed by now."""
+    return [end for path in glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*") for end in read_ends(path)]
 
 
 def program_sockets(view: View, *, everywhere: bool = False) -> Iterator[socket.socket]:

@@ -1,4 +1,4 @@
-"""Decides whether the policy allows an open connection whose peer may be only partly known. Pure; used by `cut`."""
+"""Decides whether the policy allows an open connection whose peer may be only partly known. This does no I/O."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ def _possible_verdicts(policy: Policy | None, own: Party, other: Party, port: in
         peer_selector = rule.client if serving else rule.server
         own_side_rule = rule._replace(client=EVERYBODY) if serving else rule._replace(server=EVERYBODY)
         # Such a host never reports names or users. As for a new connection, they match deny rules only.
-        may_match, must_match = (rule.action == DENY,) * 2 if other.groups_only else (True, False)
-        if own_side_rule.matches(own, own, port, TCP) and peer_selector._replace(tags=()).matches(
-            other, unknown=may_match
-        ):
+        may_match = rule.action == DENY or not other.groups_only
+        must_match = rule.action == DENY and other.groups_only
+        own_side_matches = own_side_rule.matches(own, own, port, TCP)
+        if own_side_matches and peer_selector._replace(tags=()).matches(other, unknown=may_match):
             verdicts.add(rule.action != DENY)
             if not peer_selector.tags and peer_selector.matches(other, unknown=must_match):
-                return verdicts
+                return verdicts  # this rule certainly matches, so later ones do not count
     return verdicts | (by_groups if policy.default == GROUP else {policy.default == ALLOW})

@@ -6,7 +6,6 @@ A *sandbox* is the network namespace that the engine made for the container. An 
 
 from __future__ import annotations
 
-import glob
 import logging
 from collections.abc import Collection
 from contextlib import closing, suppress
@@ -16,18 +15,17 @@ from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
-from appswitch.table.ends import EGRESS, INGRESS, End, read_ends
+from appswitch.table.ends import EGRESS, INGRESS, End
 from appswitch.table.store import Table
 from appswitch.trap.program import cookie_of
 
 log = logging.getLogger("appswitch.supervisor")
 
 
-def cut(view: View, removed: Collection[bytes]) -> None:
+def close_lost_connections(view: View, removed: Collection[bytes]) -> None:
     """Close the connections lost with the `removed` addresses. `view.entries` are the sandbox's retagged programs."""
     programs = {entry.number: entry.identity for entry in view.entries}
-    paths = glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*")
-    ends = [end for path in paths for end in read_ends(path) if end.program in programs]
+    ends = [end for end in cut_sockets.recorded_ends(view) if end.program in programs]
     with closing(Table(view.run_dir.table, readonly=True)) as table:
         lost = {end.cookie for end in ends if _is_lost(table, programs[end.program], end, removed)}
     count = 0

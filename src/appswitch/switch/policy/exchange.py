@@ -42,7 +42,7 @@ class PolicyFailure(NamedTuple):
 
 
 class CutReport(NamedTuple):
-    """The result of `--cut` for version `id` on one host: connections closed, and warnings about those left open."""
+    """The result of `--cut` for version `id` on one host: `ended` connections, and warnings about those left open."""
 
     id: str
     ended: int
@@ -163,29 +163,21 @@ def publish(
     An admin host offers all, so that no member can block a version by falsely claiming to offer it.
     """
     previous, own_host = head_of(table), table.policy.access().host
-    offers = [
-        id_
-        for id_ in history.packed
-        if history.cluster
-        and (
-            is_admin
-            or should_offer(
-                own_host,
-                offering=id_ in previous.offers,
-                holders=[host for host, head in heads.items() if id_ in head.has],
-                offerers=[host for host, head in heads.items() if id_ in head.offers],
-            )
-        )
-    ]
+
+    def is_offered(id_: str) -> bool:
+        holders = [host for host, head in heads.items() if id_ in head.has]
+        offerers = [host for host, head in heads.items() if id_ in head.offers]
+        return is_admin or should_offer(own_host, offering=id_ in previous.offers, holders=holders, offerers=offerers)
+
+    offers = list(filter(is_offered, history.packed)) if history.cluster else []
     for id_ in set(offers) ^ set(previous.offers):
         packed = history.packed[id_] if id_ in offers else b""
         for number, start in enumerate(_PIECE_OFFSETS):
             table.records.put(PIECE, f"{id_}/{number}", packed[start : start + _PIECE_SIZE] or None)
     cut = cut.truncated() if cut else previous.cut
     proofs = {id_: proof for id_, proof in history.proofs.items() if id_ in (*offers, history.current)}
-    put_head(
-        table, Head(history.cluster, list(history.packed), offers, history.conflicts(), failure, cut, proofs or None)
-    )
+    head = Head(history.cluster, list(history.packed), offers, history.conflicts(), failure, cut, proofs or None)
+    put_head(table, head)
 
 
 def put_head(table: Table, head: Head) -> None:

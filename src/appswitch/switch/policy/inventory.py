@@ -60,11 +60,8 @@ def _aliases(table: Table, access: Access) -> Iterator[Party]:
         if (sandbox := Sandbox.from_record(record.host, record.value)) is not None:
             party = sandbox.party(access)
             yield from (party._replace(name=alias) for alias in sandbox.aliases)
-            yield from (
-                party._replace(address=pack(attachment.address))
-                for attachment in sandbox.attachments
-                if attachment.routed
-            )
+            routed = [attachment.address for attachment in sandbox.attachments if attachment.routed]
+            yield from (party._replace(address=pack(address)) for address in routed)
 
 
 def parties(access: Access, host: str, rows: object) -> list[Party]:

@@ -76,17 +76,14 @@ def outdated_members(table: Table) -> list[str]:
     return outdated
 
 
-def format_hosts(hosts: Iterable[str]) -> str:
-    names = list(hosts)
-    return ", ".join(names[:_MAX_HOSTS_LISTED]) + f" and {len(names) - _MAX_HOSTS_LISTED} more" * (
-        len(names) > _MAX_HOSTS_LISTED
-    )
+def format_hosts(hosts: list[str]) -> str:
+    more = f" and {len(hosts) - _MAX_HOSTS_LISTED} more" if len(hosts) > _MAX_HOSTS_LISTED else ""
+    return ", ".join(hosts[:_MAX_HOSTS_LISTED]) + more
 
 
 def _party(table: Table, identity: Identity) -> Party:
-    return table.policy.claimant("", identity.uid)._replace(
-        name=identity.name, address=identity.vip, tags=identity.tags
-    )
+    user = table.policy.claimant("", identity.uid)  # "" is this host
+    return user._replace(name=identity.name, address=identity.vip, tags=identity.tags)
 
 
 def _raise_if_denied(denial: Verdict | None) -> None:

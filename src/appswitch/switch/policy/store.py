@@ -82,7 +82,7 @@ class Store:
         with self._locked():
             stored = self._catch_up()
             if adopted and stored.current and (exchange.head_of(self.table).cut or stored.version(stored.current).cut):
-                report = self._cut(stored.current).truncated()
+                report = cut.cut(self.view, self.table, stored.current).truncated()
                 exchange.put_head(self.table, exchange.head_of(self.table)._replace(cut=report))
             return exchange.head_of(self.table).failure is None
 
@@ -119,7 +119,7 @@ class Store:
                 for path in (self.path, self._runtime_path):
                     history.save(path, stored)
                 raise
-            report = self._cut(id_) if cutting else None
+            report = cut.cut(self.view, self.table, id_) if cutting else None
             try:
                 self._publish(updated, heads, cut=report)
             except OSError as error:
@@ -156,14 +156,11 @@ class Store:
         try:
             self._adopt(updated, updated.current, heads)
         except (SwitchError, OSError) as error:
-            text = (
-                _save_error_message(updated.current, self.view.run_dir.path, error)
-                if isinstance(error, OSError)
-                else None
-            )
-            failure = PolicyFailure(
-                updated.current, text or f"cannot read policy {updated.current}: upgrade AppSwitch on it"
-            )
+            if isinstance(error, OSError):
+                text = _save_error_message(updated.current, self.view.run_dir.path, error)
+            else:
+                text = f"cannot read policy {updated.current}: upgrade AppSwitch on it"
+            failure = PolicyFailure(updated.current, text)
             with suppress(OSError):
                 exchange.put_head(self.table, exchange.head_of(self.table)._replace(failure=failure))
             raise
@@ -177,13 +174,11 @@ class Store:
         # A history from outside this cluster applies only to this host, and only until the cluster has a policy.
         cluster_history = updated if updated.cluster == self.cluster else History(self.cluster, {})
         if self.table.trust.authority() is None:
-            return (
-                cluster_history.merged(fetched)
-                if (fetched := exchange.fetch(self.table, heads, cluster_history))
-                else updated
-            )
+            fetched = exchange.fetch(self.table, heads, cluster_history)
+            return cluster_history.merged(fetched) if fetched else updated
         # The same goes for versions from before the cluster was secure, unless an admin has them too.
-        proofs = {**(next(iter(heads.values())).proofs or {} if heads else {}), **self._signed(cluster_history).proofs}
+        verified = next((head.proofs for head in heads.values()), None) or {}  # every head has all verified proofs
+        proofs = {**verified, **self._signed(cluster_history).proofs}
         proven = {
             id_: packed for id_, packed in cluster_history.packed.items() if signatures.covers(proofs.get(id_), packed)
         }
@@ -198,7 +193,8 @@ class Store:
             version = updated.version(current)
             self._enforce(version, _parse_version(updated, current))
             missed = (updated.version(id_) for id_ in updated.packed if is_behind(previous.current, id_))
-            report = self._cut(current) if version.cut or any(skipped.cut for skipped in missed) else None
+            if version.cut or any(skipped.cut for skipped in missed):
+                report = cut.cut(self.view, self.table, current)
         elif self.table.policy.lacks_owners():  # an older release stored it without its `[[owner]]` entries
             self._enforce(updated.version(current), _parse_version(updated, current))
         try:
@@ -223,9 +219,8 @@ class Store:
             if id_ not in reported and updated.current:
                 text = health.conflict(id_, updated.current)
                 log.warning("%s", text)
-                events.add(
-                    self.table.directory, [event.Event(event.POLICY, event.CHANGED, updated.version(id_).title, text)]
-                )
+                title = updated.version(id_).title
+                events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, title, text)])
         exchange.publish(self.table, updated, heads, failure, cut, bool(self._admin_secret()))
 
     def _enforce(self, version: Version, document: PolicyDocument) -> None:
@@ -240,13 +235,6 @@ class Store:
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)
-
-    def _cut(self, id_: str) -> CutReport:
-        result = cut.cut(self.view, self.table)
-        log.info("connections that the policy denies, and that were cut: %d", result.ended)
-        for line in result.unjudged:
-            log.warning("--cut: %s", line)
-        return CutReport(id_, *result)
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

@@ -2,27 +2,31 @@
 
 Each row is an *end*: one side of a connection, as its program sees it. Ends are recorded in the `ends-*` files or, if
 BPF handles the program's calls, in BPF maps. The files may be stale, so sock_diag(7) tells which sockets still exist.
+A *part* is one program of an application, such as `shop/api`. All parts of an application share one virtual IP.
 """
 
 from __future__ import annotations
 
 import os
+from collections import defaultdict
 from collections.abc import Callable
+from functools import cache
 
 from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import other_namespace, sock_diag
 from appswitch.model import app_tags
-from appswitch.model.address import show
+from appswitch.model.address import pack, show
+from appswitch.model.identity import Identity
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.queries.view import Row, View, for_each_diag_socket
 from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
+from appswitch.table.store import Table
 
 
 def connections(view: View) -> list[Row]:
     """Return a row for each open end, ordered by program."""
-    ends = []
-    for name in sorted(os.listdir(view.run_dir.state)):
-        if name.startswith("ends-"):
-            ends += list(read_ends(f"{view.run_dir.state}/{name}"))
+    files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
+    ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = kernel_sockets.connections(view.run_dir.table)
     if not (ends or kernel_ends):
         return []
@@ -67,3 +71,37 @@ def _live_cookies(view: View, kind: int) -> set[int]:
             return sock_diag.unix_cookies(netlink) if kind == UNIX else cookies | sock_diag.tcp_cookies(netlink)
     for_each_diag_socket(view, view.entries, lambda netlink: cookies.update(sock_diag.tcp_cookies(netlink)))
     return cookies
+
+
+def virtual_endpoint(program: Identity, endpoint: str) -> tuple[bytes, int]:
+    """Return the virtual IP and port that a row's `local` or `peer` means to a program. Loopback means its own."""
+    address, _, port = endpoint.rpartition(":")
+    vip, _ = vip_and_destination(program, pack(address.strip("[]")))
+    return vip, int(port)
+
+
+def connections_with_peer_parts(view: View, table: Table) -> list[Row]:
+    """Add `peer_part`: the part with the opposite end if that is local, else the port's only listener, else None."""
+    ends, identities = connections(view), {entry.number: entry.identity for entry in view.entries}
+    server_at = cache(lambda program, endpoint: virtual_endpoint(identities[program], endpoint))
+
+    @cache
+    def listener_labels(vip: bytes, port: int) -> set[str | None]:
+        return {row.label for row in table.lookup(vip, port)[0]}
+
+    def connection_key(end: Row) -> tuple[tuple[bytes, int], str]:
+        """Return a key that both ends share. It uses the virtual IP, because each application has its own loopback."""
+        client, server = (end["peer"], end["local"]) if end["side"] == "server" else (end["local"], end["peer"])
+        return server_at(end["program"], server), client
+
+    owners: defaultdict[tuple[object, bool], set[str | None]] = defaultdict(set)
+    for end in ends:
+        owners[connection_key(end), end["side"] == "client"].add(app_tags.row_label(end))
+
+    def peer_part(end: Row) -> str | None:
+        key, is_client = connection_key(end), end["side"] == "client"
+        labels = owners.get((key, not is_client)) or (listener_labels(*key[0]) if is_client else set())
+        label = next(iter(labels)) if len(labels) == 1 else None
+        return label if label and app_tags.split(label)[1] else None
+
+    return [end | {"peer_part": peer_part(end)} for end in ends]

@@ -7,17 +7,15 @@ that gateways open a port for one of its services.
 from __future__ import annotations
 
 from collections import defaultdict
-from typing import Any
 
 from appswitch.model import publication
 from appswitch.model.address import pack, show
 from appswitch.model.gateway import Gateway
 from appswitch.model.publication import Publication
 from appswitch.model.service import Service
+from appswitch.switch.queries.view import Row
 from appswitch.table import gateways
 from appswitch.table.store import Table
-
-Row = dict[str, Any]
 
 
 class GatewayListing:
@@ -49,9 +47,8 @@ class GatewayListing:
     def rows_for_service(self, service: Service) -> list[Row]:
         """Return a row for each gateway that should publish the service: its addresses there, or why there are none."""
         rows: list[Row] = []
-        for requested in self._publications.get(
-            (service.host or self._own_host, service.program, service.port, service.proto), ()
-        ):
+        key = service.host or self._own_host, service.program, service.port, service.proto
+        for requested in self._publications.get(key, ()):
             matching = sorted(filter(requested.is_for, self._gateways.values()))
             rows += [self._row_for_gateway(gateway, requested, service) for gateway in matching]
             available = {name for gateway in matching for name in (gateway.host, publication.ALL)}

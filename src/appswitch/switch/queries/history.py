@@ -52,6 +52,7 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
         address = f"[{flow.destination}]" if ":" in flow.destination else flow.destination
         dns_name = None if flow.service else looked_up.get((flow.client, flow.destination))
         labels = aliases(flow.service) if flow.service else (dns_name,) if dns_name else ()
+        # The filter may name the destination by label or by address, with or without the port.
         names = *labels, flow.destination, *(f"{label}:{flow.port}" for label in (*labels, address))
         if flow.verdict not in verdicts or not matches(client, *aliases(flow.client)) or not matches(service, *names):
             return None
@@ -60,9 +61,8 @@ def flows(view: View, table: Table, query: ListFlows) -> Row:
         return row | {"dns_name": dns_name}
 
     def read_local(request: HistoryQuery) -> Row:
-        result = _local_result(
-            "flows", flow_files.read(view.run_dir.table, request.seen or {}, layouts), select, request
-        )
+        readings = flow_files.read(view.run_dir.table, request.seen or {}, layouts)
+        result = _local_result("flows", readings, select, request)
         if not flow_files.is_complete(view.run_dir.table):
             result["warnings"].append(f"some flows are not recorded, because {view.run_dir} was full")
         return result

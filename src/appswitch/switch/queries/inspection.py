@@ -2,17 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.switch import short_names
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
+from appswitch.switch.queries.view import Row, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.store import Table
-
-Row = dict[str, Any]
 
 #: Only the most recent denials are shown.
 _MAX_DENIALS = 20
@@ -62,19 +59,18 @@ def compose(
     entries: list[ProgramEntry], programs: list[Row], services: list[Row], connections: list[Row], denials: list[Row]
 ) -> Row:
     """Return the document for the selected programs and services, with their connections and denials."""
-    first: Row = programs[0] if programs else services[0]
-    numbers = {entry.number for entry in entries}
-    name, vip = first["name"], first["vip"]
-    parts = {row["part"] for row in [*programs, *services]}
-    labels = _denial_labels(name, services) | {app_tags.row_label(row) for row in [*programs, *services] if row["part"]}
-    owners = sorted({row["uid"] for row in [*programs, *services]})
+    rows, numbers = [*programs, *services], {entry.number for entry in entries}
+    name = rows[0]["name"]
+    # These are the names under which the services appear in denials.
+    labels = {name} if name else {format_endpoint(row["vip"], row["port"]) for row in services}
+    labels |= {app_tags.row_label(row) for row in rows if row["part"]}
     return {
         "name": name,
-        "part": first["part"] if len(parts) == 1 else None,
-        "vip": vip,
-        "owners": owners,
-        "tags": sorted({tag for row in [*programs, *services] for tag in row["tags"]}),
-        "engine_tags": sorted({tag for row in [*programs, *services] for tag in row["engine_tags"]}),
+        "part": rows[0]["part"] if len({row["part"] for row in rows}) == 1 else None,
+        "vip": rows[0]["vip"],
+        "owners": sorted({row["uid"] for row in rows}),
+        "tags": sorted({tag for row in rows for tag in row["tags"]}),
+        "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
         "programs": [row | {"options": _options(entry)} for row, entry in zip(programs, entries, strict=True)],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
@@ -95,11 +91,3 @@ def _options(entry: ProgramEntry) -> Row:
         "open": [f"{host_port}:{port}" for host_port, port in options.open],
         "link": [f"{alias}={name}" for alias, name in options.link.items()],
     }
-
-
-def _denial_labels(name: str | None, services: list[Row]) -> set[str]:
-    """Return the names under which these services appear in denials."""
-    unnamed = {
-        f"[{row['vip']}]:{row['port']}" if ":" in row["vip"] else f"{row['vip']}:{row['port']}" for row in services
-    }
-    return {name} if name else unnamed

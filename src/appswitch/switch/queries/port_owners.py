@@ -14,16 +14,15 @@ from appswitch.model.exposure import PublishedSocket
 from appswitch.model.opening import Url
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.switch import published_ports
-from appswitch.switch.queries.view import View, for_each_diag_socket
+from appswitch.switch.queries.view import Row, View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 
 
-def at_port(view: View, services: list[Service], port: int) -> list[dict[str, Any]]:
+def at_port(view: View, services: list[Service], port: int) -> list[Row]:
     """Return a row for each process that listens on `port`, or whose service is published on that port of the host."""
-    matching = select(services, view.entries, port)
-    inodes: dict[int, int] = {}
+    matching = _select(services, view.entries, port)
     with sock_diag.open_socket() as netlink:
-        inodes |= sock_diag.unix_listener_inodes(netlink)
+        inodes = sock_diag.unix_listener_inodes(netlink)  # by socket cookie
     udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
     for_each_diag_socket(view, udp_programs.values(), lambda netlink: inodes.update(sock_diag.udp_inodes(netlink)))
     kernel_listeners = kernel_sockets.listener_inodes(view.run_dir.table)
@@ -50,7 +49,7 @@ def at_port(view: View, services: list[Service], port: int) -> list[dict[str, An
     ]
 
 
-def select(
+def _select(
     services: list[Service], entries: list[ProgramEntry], port: int
 ) -> list[tuple[Service, ProgramEntry, list[PublishedSocket | Url]]]:
     """Return the services that match `port`, each with its program and the endpoints where it is published."""

@@ -23,41 +23,24 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     host_states = {
         name: member["state"] for name, member in members.items() if member_list.is_switch(member) and not member["own"]
     }
-    alive, policy = [name for name, state in host_states.items() if state == "alive"], exchange.head_of(table).current
+    alive = [name for name, state in host_states.items() if state == "alive"]
+    silent = [name for name, state in host_states.items() if state in ("suspect", "failed")]
+    without_tunnel = [name for name in alive if (members[name].get("tunnel") or {}).get("state") == "down"]
+    policy = exchange.head_of(table).current
+    other_policy = [name for name in alive if exchange.head_of(table, name).current != policy]
+    denied = [entry.identity.label for entry in view.entries if table.policy.owners() and owners.refusal(table, entry)]
+    not_up = [f"{row.label or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP]
+    unused_ports = [entry.identity.label for entry in view.entries if published_ports.problem(entry, rows, time.time())]
     messages = [
         *health.problems(status["policy"], is_gateway=bool(status["gateway"])),
-        *_summarize(
-            "programs that claim what the policy reserves for others",
-            (entry.identity.label for entry in view.entries if table.policy.owners() and owners.refusal(table, entry)),
-            "denials",
-        ),
+        *_summarize("programs that claim what the policy reserves for others", denied, "denials"),
         *_summarize("names that the applications of two folders have", _contested_names(view, table), "ps"),
-        *_summarize(
-            "hosts that do not answer",
-            (name for name in host_states if host_states[name] in ("suspect", "failed")),
-            "members",
-        ),
+        *_summarize("hosts that do not answer", silent, "members"),
         *status["trust_problems"],
-        *_summarize(
-            "hosts whose tunnel is down",
-            (name for name in alive if (members[name].get("tunnel") or {}).get("state") == "down"),
-            "doctor",
-        ),
-        *_summarize(
-            "hosts with another policy",
-            (name for name in alive if exchange.head_of(table, name).current != policy),
-            "members",
-        ),
-        *_summarize(
-            "services that are not up",
-            (f"{row.label or unpack(row.vip)}:{row.port} ({row.state})" for row in rows if row.state != states.UP),
-            "services",
-        ),
-        *_summarize(
-            "programs that do not listen on their published ports",
-            (entry.identity.label for entry in view.entries if published_ports.problem(entry, rows, time.time())),
-            "ps",
-        ),
+        *_summarize("hosts whose tunnel is down", without_tunnel, "doctor"),
+        *_summarize("hosts with another policy", other_policy, "members"),
+        *_summarize("services that are not up", not_up, "services"),
+        *_summarize("programs that do not listen on their published ports", unused_ports, "ps"),
         *_summarize("programs that were killed because their tracer died", view.killed_with_tracer, "logs"),
         *_summarize("ports that the gateway cannot open", (status["gateway"] or {}).get("problems", ()), "services"),
     ]
@@ -86,6 +69,5 @@ def _summarize(description: str, names: Iterable[str], command: str) -> list[str
     """Return one message that lists the first few `names` and points to `command`, or none if there are no names."""
     unique = sorted(set(names))
     more = f" and {len(unique) - _MAX_NAMES_LISTED} more" if len(unique) > _MAX_NAMES_LISTED else ""
-    return (
-        [f"{description}: {', '.join(unique[:_MAX_NAMES_LISTED])}{more}; see `appswitch {command}`"] if unique else []
-    )
+    listed = ", ".join(unique[:_MAX_NAMES_LISTED])
+    return [f"{description}: {listed}{more}; see `appswitch {command}`"] if unique else []

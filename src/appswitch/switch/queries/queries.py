@@ -26,11 +26,10 @@ from appswitch.switch import logfile, member_list, published_ports, unserved_pro
 from appswitch.switch.policy import exchange
 from appswitch.switch.policy import health as policy_health
 from appswitch.switch.queries import inspection, port_owners, resolution
-from appswitch.switch.queries.connections import connections
+from appswitch.switch.queries.connections import connections_with_peer_parts
 from appswitch.switch.queries.gateways import GatewayListing
-from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.problems import problems
-from appswitch.switch.queries.view import Row, View, iso
+from appswitch.switch.queries.view import Row, View, format_endpoint, iso
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import counters, gateway_gauges
 from appswitch.table.store import Table
@@ -40,7 +39,8 @@ from appswitch.trap import core, sigpipe
 
 def status(view: View, table: Table) -> Row:
     """Return the switch's state, counters and problems."""
-    total = summed(_read_counters(view.run_dir.stats))
+    stats = view.run_dir.stats
+    total = summed(counters.read(f"{stats}/{name}") for name in sorted(os.listdir(stats)))
     rows = live_services(table)
     document = {
         "version": __version__,
@@ -83,8 +83,8 @@ def status(view: View, table: Table) -> Row:
             for entry in view.entries
             if entry.fenced
         ],
+        "trust_problems": table.records.get(TRUST_PROBLEMS, "") or [],
     }
-    document["trust_problems"] = table.records.get(TRUST_PROBLEMS, "") or []
     return document | {"problems": [*view.problems, *problems(view, table, rows, document)]}
 
 
@@ -94,11 +94,6 @@ def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
         for name, value in count.items():
             total[name] = total.get(name, 0) + value
     return total
-
-
-def _read_counters(stats_dir: str) -> Iterable[dict[str, int]]:
-    for name in sorted(os.listdir(stats_dir)):
-        yield counters.read(f"{stats_dir}/{name}")
 
 
 def live_services(table: Table) -> list[Service]:
@@ -113,8 +108,7 @@ def live_services(table: Table) -> list[Service]:
 
 def services(view: View, table: Table) -> list[Row]:
     """Return a row for each service instance on any host."""
-    now = time.time()
-    own_host = view.host
+    now, own_host = time.time(), view.host
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))
     gateways = GatewayListing(table, own_host)
@@ -136,7 +130,7 @@ def services(view: View, table: Table) -> list[Row]:
             "instance": row.instance,
             "program": row.program,
             "bound": unpack(row.bound),
-            "address": _format_endpoint(row.real),
+            "address": format_endpoint(*row.real) if row.real[0] else None,
             "listener": row.listener or None,
             "transport": sigpipe.requested_transport(row.transport),
             "balance": row.balance,
@@ -164,7 +158,7 @@ def inspect(view: View, table: Table, request: Inspect) -> Row:
     entries, rows = inspection.select(request.target, view.entries, services(view, table), table, view.host)
     selected_view = replace(view, entries=entries)
     # List the connections of all programs, because over TCP both ends are in the client's network namespace.
-    ends = with_peer_parts(view, table, connections(view))
+    ends = connections_with_peer_parts(view, table)
     return inspection.compose(entries, programs(selected_view, live_services(table)), rows, ends, denials(view, table))
 
 
@@ -203,7 +197,7 @@ def members(view: View, table: Table) -> list[Row]:
 def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
     """Return this host's programs or, if the request asks for that, their connections or the listeners on a port."""
     if request.connections:
-        return with_peer_parts(view, table, connections(view))
+        return connections_with_peer_parts(view, table)
     rows = live_services(table)
     if request.port is not None:
         return port_owners.at_port(view, rows, request.port)
@@ -292,10 +286,3 @@ def _tag_fields(tags: Tags) -> Row:
         "tags": [f"{key}={value}" for key, value in tags if key not in keys],
         "engine_tags": [f"{key}={value}" for key, value in tags if key in keys],
     }
-
-
-def _format_endpoint(real: tuple[str, int]) -> str | None:
-    host, port = real
-    if not host:
-        return None
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"

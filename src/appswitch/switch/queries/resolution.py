@@ -5,15 +5,15 @@ from __future__ import annotations
 import errno
 import signal
 from collections.abc import Iterable
+from contextlib import suppress
 from random import Random
-from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
 from appswitch.linux.procfs import dispositions
 from appswitch.model.address import pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
-from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
+from appswitch.model.identity import Identity, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
@@ -23,7 +23,7 @@ from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
 from appswitch.switch.policy import users
-from appswitch.switch.queries.view import View
+from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.names import matches
 from appswitch.table.routes import Routes
@@ -31,8 +31,6 @@ from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 from appswitch.trap import options
 from appswitch.trap.sigpipe import AUTO_TCP
-
-Row = dict[str, Any]
 
 _DNS_PORT = 53
 #: The reasons of refusals that `resolve` words differently from `flows`.
@@ -44,7 +42,7 @@ _REASONS = {
 
 
 def resolution(view: View, table: Table, live: list[Service], request: ResolveTarget) -> Row:
-    """Return the decision for each port of the target, or raise SwitchError. `live` are the open local services."""
+    """Return the decision for each port of the target. `live` are the open local services. Raises if it is invalid."""
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
     client, entry = _find_client(view.entries, wanted, request)
     name, vip, port = _parse_target(table, view.entries, request.target, client, entry)
@@ -69,9 +67,9 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
 def unknown_name_error(name: str, names: Iterable[str]) -> SwitchError:
     """Return the error for an unknown name, with a suggestion if one of `names` is similar."""
     similar = similar_names(name, sorted(set(names)))
-    hint = (
-        f"did you mean {similar[0]!r}?" if similar else "`appswitch services` and `appswitch ps` list the known names"
-    )
+    hint = "`appswitch services` and `appswitch ps` list the known names"
+    if similar:
+        hint = f"did you mean {similar[0]!r}?"
     return SwitchError(f"unknown name {name!r}: {hint}")
 
 
@@ -85,24 +83,17 @@ def _parse_target(
     table: Table, entries: list[ProgramEntry], text: str, client: Identity, entry: ProgramEntry | None
 ) -> tuple[str | None, bytes, int]:
     """Parse NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT into (name, virtual IP, port or 0)."""
-    try:
+    with suppress(ValueError):
         return None, pack(text), 0
-    except ValueError:
-        pass
     host, colon, digits = text.rpartition(":")
     if not colon:
         host, digits = text, ""
     if (colon and not digits) or (digits and not (digits.isascii() and digits.isdecimal() and int(digits) <= 65535)):
         raise SwitchError(f"resolve takes NAME or NAME:PORT with a port from 1 to 65535, not {text!r}")
     port = int(digits or 0)
-    try:
+    with suppress(ValueError):
         return None, pack(host.removeprefix("[").removesuffix("]")), port
-    except ValueError:
-        pass
-    try:
-        name = check_name(host)
-    except Refusal as refusal:
-        raise SwitchError(str(refusal)) from None
+    name = check_name(host)
     name = entry.options.linked(name) if entry else name
     candidates = matches(table, name, client, entry.container if entry else None)
     name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
@@ -117,30 +108,24 @@ def _find_client(
 ) -> tuple[Identity, ProgramEntry | None]:
     """Return the client to simulate: the local program `wanted`, or an anonymous one with the request's tags."""
     if wanted is None:
-        try:
-            return Identity(None, link_local(b"resolve"), check_tags(request.tags), request.uid, named=False), None
-        except Refusal as refusal:
-            raise SwitchError(str(refusal)) from None
+        return Identity(None, link_local(b"resolve"), check_tags(request.tags), request.uid, named=False), None
     for entry in sorted(entries, key=lambda entry: entry.identity.part is not None):
         if wanted in (entry.identity.name, entry.identity.label, unpack(entry.identity.vip), str(entry.number)):
             return entry.identity, entry
     names = [name for entry in entries if entry.identity.name for name in (entry.identity.name, entry.identity.label)]
     similar = similar_names(wanted, names)
-    raise SwitchError(
-        f"no program {wanted!r} runs on this host: "
-        + (f"did you mean {similar[0]!r}?" if similar else "give its tags with --tag instead")
-    )
+    hint = f"did you mean {similar[0]!r}?" if similar else "give its tags with --tag instead"
+    raise SwitchError(f"no program {wanted!r} runs on this host: {hint}")
 
 
 def _access(table: Table) -> Access:
     """Return a policy checker that looks up local users itself. The table knows only those that have run a program."""
     base = table.policy.access()
-    return Access(
-        base.policy,
-        base.host,
-        lambda host, uid: base.user_name(host, uid) if host else users.name_of(uid),
-        base.capabilities,
-    )
+
+    def user_name(host: str, uid: int) -> str | None:
+        return base.user_name(host, uid) if host else users.name_of(uid)
+
+    return Access(base.policy, base.host, user_name, base.capabilities)
 
 
 def _resolve_port(
@@ -227,8 +212,8 @@ def _instance_row(view: View, row: Service, client: ProgramEntry | None) -> Row:
     return {
         "instance": row.instance,
         "program": row.program,
-        "host": row.host or (view.cluster["name"] if view.cluster else None),
-        "address": f"[{row.real[0]}]:{row.real[1]}" if ":" in row.real[0] else f"{row.real[0]}:{row.real[1]}",
+        "host": row.host or view.host,
+        "address": format_endpoint(*row.real),
         "transport": transport,
         "weight": row.weight,
     }

@@ -19,9 +19,8 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED, Flow
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.traffic import TrafficLoad
-from appswitch.switch.queries.connections import connections
+from appswitch.switch.queries.connections import connections_with_peer_parts, virtual_endpoint
 from appswitch.switch.queries.fan_out import gather
-from appswitch.switch.queries.peer_parts import with_peer_parts
 from appswitch.switch.queries.view import Row, View
 from appswitch.table import dns_names, flows
 from appswitch.table.history import Reading
@@ -48,9 +47,8 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
                     raise TypeError(group)
                 sums[group][tuple(names)].add(TrafficLoad.from_packed(packed).with_details(detail))
 
-    document: Row = {
-        "warnings": gather(view, table, lambda _: request, lambda _: _local_result(view, table, request), add_result)
-    }
+    warnings = gather(view, table, lambda _: request, lambda _: _local_result(view, table, request), add_result)
+    document: Row = {"warnings": warnings}
     states: defaultdict[tuple[str, str | None], Counter[str]] = defaultdict(Counter)
     for instance in table.all_services():
         states[instance.label or unpack(instance.vip), instance.host or view.host][instance.state] += 1
@@ -80,24 +78,19 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
 
     @cache
     def service_at(program: int, peer: str) -> str:
-        address, _, port = peer.rpartition(":")
-        vip, _ = vip_and_destination(identities[program], pack(address.strip("[]")))
-        names = [row.name for row in table.lookup(vip, int(port))[0]] or names_of(vip)
+        vip, port = virtual_endpoint(identities[program], peer)
+        names = [row.name for row in table.lookup(vip, port)[0]] or names_of(vip)
         return (names and names[0]) or unpack(vip)
 
-    for end in with_peer_parts(view, table, connections(view)):
+    for end in connections_with_peer_parts(view, table):
         label = app_tags.row_label(end)
         if end["side"] == "server":
             sums["services"][label, view.host].open += 1
         else:
             service = end["peer_part"] or service_at(end["program"], end["peer"])
             sums["links"][label, view.host, service].add(TrafficLoad(open=1, dns_name=looked_up.get((label, service))))
-    result: Row = {
-        group: [(key, load.packed()) for key, load in group_loads.items()] for group, group_loads in sums.items()
-    }
-    return result | {
-        "details": {group: [load.details() for load in group_loads.values()] for group, group_loads in sums.items()}
-    }
+    packed: Row = {group: [(key, load.packed()) for key, load in sums[group].items()] for group in sums}
+    return packed | {"details": {group: [load.details() for load in sums[group].values()] for group in sums}}
 
 
 def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, TrafficLoad]]:

@@ -49,10 +49,19 @@ class View:
         """This host's name in its cluster."""
         return self.cluster["name"] if self.cluster else None
 
+    @property
+    def fds(self) -> list[int]:
+        """The sockets in programs' and container engines' network namespaces, which a forked query needs."""
+        return [fd for entry in self.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]
+
 
 def iso(timestamp: float) -> str:
     """Format a Unix timestamp as ISO 8601 in UTC."""
     return datetime.datetime.fromtimestamp(timestamp, datetime.UTC).isoformat(timespec="milliseconds")
+
+
+def format_endpoint(host: str, port: int) -> str:
+    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def for_each_diag_socket(view: View, entries: Iterable[ProgramEntry], ask: Callable[[socket.socket], None]) -> None:

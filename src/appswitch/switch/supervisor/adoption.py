@@ -1,6 +1,8 @@
 """Hands running programs to a standby process when the switch stops, and adopts them when it starts again.
 
-Their state is read from, and written to, the store of the keeper process. switch/fd_store.py lists its keys.
+The *standby* answers the programs' trapped system calls, without network, while no switch runs. Their state is read
+from, and written to, the store of the *keeper*, the process that holds a copy of the supervisor's descriptors.
+switch/fd_store.py lists its keys.
 """
 
 from __future__ import annotations
@@ -72,8 +74,8 @@ def _close_host_ports(context: SupervisorContext) -> None:
     for entry in entries_of(context.keeper.stored):
         published_ports.release(entry, ())
     for item in with_prefix(context.keeper.stored, "worker/").values():
-        for fd in item.fds[1:2]:  # a listener's second descriptor, if any, is its TCP port for other hosts
-            real_port.close(os.dup(fd))
+        if len(item.fds) > 1:  # a listener's second descriptor is its TCP port for other hosts
+            real_port.close(os.dup(item.fds[1]))
 
 
 def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunDir | None) -> int:
@@ -142,14 +144,17 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     keeper, workers = context.keeper, context.roles.workers
     entries = entries_of(snapshot.items)
     keeper.put("numbers", snapshot.items["numbers"].document)
-    context.children.trust(snapshot.pids)
+    context.children.allow_pids(snapshot.pids)
     programs.pool.distribute(entries)
     for entry in entries:
         entry.fenced = ""  # it loses any dedicated worker
         # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)
-        _publish_again(entry, entries)
+        try:
+            published_ports.reserve(entry, entries, os.geteuid())  # permission for its ports was checked at its start
+        except Refusal as refusal:
+            log.error("%s is adopted without its published ports: %s", entry.identity.label, refusal)
         item = entry.stored_item()
         keeper.put(f"program/{entry.number}", item.document, item.fds)
         for key, fds in snapshot.for_worker(entry.number).items():
@@ -163,10 +168,3 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     with suppress(OSError):
         unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.diags.queries) for entry in entries})
     log.info("adopted %d programs of the previous switch", len(entries))
-
-
-def _publish_again(entry: ProgramEntry, entries: list[ProgramEntry]) -> None:
-    try:
-        published_ports.reserve(entry, entries, os.geteuid())  # permission for these ports was checked at its start
-    except Refusal as refusal:
-        log.error("%s is adopted without its published ports: %s", entry.identity.label, refusal)

@@ -47,7 +47,7 @@ class ApiSockets:
 
     def add_metrics(self, client: control.ControlClient, request: ServeMetrics) -> None:
         """Handle `up --metrics` for a running switch. Raises SwitchError if it is refused."""
-        if client.uid not in (0, os.geteuid()):
+        if not client.is_owner_or_root:
             raise SwitchError("only the switch's owner and root can open a port for its metrics")
         if (address := listen_address.canonical(request.address)) is None:
             raise malformed("`address` is not a listen address")

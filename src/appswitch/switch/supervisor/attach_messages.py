@@ -8,7 +8,7 @@ from appswitch.switch.registry import ProgramEntry
 
 
 def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
-    """With `answer`, the relay confirms the message."""
+    """Build the message for the relay, which confirms it if `answer` is set."""
     [device] = entry.fds["device"]
     return AttachDevice(
         number=entry.number,
@@ -33,7 +33,7 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
 
 
 def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
-    """`again` means that another worker has served the program before."""
+    """Build the message for a worker. `again` means that another worker has served the program before."""
     return AttachProgram(
         number=entry.number,
         identity=entry.identity,

@@ -14,6 +14,7 @@ import socket
 import struct
 from collections import deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from typing import NoReturn
 
 from appswitch.channel import codec
@@ -72,7 +73,8 @@ class PidRing:
 class Child:
     """The slot for one role (the relay, a worker): its current process, and the messages that are queued for it.
 
-    The process gets `death_signal` when the supervisor dies. One that `outlives_supervisor` first finishes its work.
+    `name` is the process name that ps(1) shows. The process runs `body` with its end of the channel, and gets
+    `death_signal` when the supervisor dies. One that `outlives_supervisor` then first finishes its work.
     """
 
     def __init__(
@@ -90,12 +92,13 @@ class Child:
         self.pid = 0
         self.pidfd = -1
         self.killed = False
-        #: True if the process is exiting on purpose. It is then replaced only if it is needed.
-        self.renewed = False
-        #: The monotonic time of the last planned restart.
-        self.renewed_at = float("-inf")
-        self.control: socket.socket | None = None
+        #: True if the process was asked to exit, so that its exit does not count as a crash.
+        self.exit_expected = False
+        #: The monotonic time at which it was last restarted to free memory.
+        self.recycled_at = float("-inf")
+        self.channel: socket.socket | None = None
         self.throttle = Throttle()
+        #: Unsent messages, as (program number, data, descriptors).
         self._queue: deque[tuple[int, bytes, list[int]]] = deque()
 
     @property
@@ -105,7 +108,7 @@ class Child:
     @property
     def serving(self) -> bool:
         """Whether the process is running and not about to exit."""
-        return self.control is not None and not self.renewed and not self.killed
+        return self.channel is not None and not self.exit_expected and not self.killed
 
     def start(self, forks: Forks, on_exit: OnExit) -> None:
         """Start the process. Raises OSError if the fork fails."""
@@ -119,18 +122,23 @@ class Child:
             except BaseException:
                 parent_end.close()
                 raise
-        self.control = parent_end
+        self.channel = parent_end
 
     def reset(self) -> list[int]:
         """Reset the slot after the process has exited, and return the descriptors to close."""
         fds = self.hang_up()
-        self.pid, self.pidfd, self.killed, self.renewed = 0, -1, False, False
+        self.pid, self.pidfd, self.killed, self.exit_expected = 0, -1, False, False
         return fds
 
     def kill(self) -> None:
         if self.alive:
             signal.pidfd_send_signal(self.pidfd, signal.SIGKILL)
             self.killed = True
+
+    def request_exit(self) -> None:
+        """Make the process exit without that counting as a crash. It is replaced at once if it is still needed."""
+        self.exit_expected = True
+        self.signal_exit()
 
     def signal_exit(self) -> None:
         """Send the signal that the supervisor's death would send."""
@@ -140,25 +148,23 @@ class Child:
     def hang_up(self) -> list[int]:
         """Shut the channel down, which makes the child exit. Return the descriptors to close."""
         self._queue.clear()
-        if self.control is None:
+        if self.channel is None:
             return []
-        try:
-            self.control.shutdown(socket.SHUT_RDWR)  # closing is not enough: the keeper process has a copy
-        except OSError:
-            pass  # the child has exited
-        fd = self.control.detach()
-        self.control = None
+        with suppress(OSError):  # the child has exited
+            self.channel.shutdown(socket.SHUT_RDWR)  # closing is not enough: the keeper process has a copy
+        fd = self.channel.detach()
+        self.channel = None
         return [fd]
 
     def abandon(self) -> None:
         """Release the channel without closing it, in a forked process."""
-        if self.control is not None:
-            self.control.detach()
-            self.control = None
+        if self.channel is not None:
+            self.channel.detach()
+            self.channel = None
 
     def send(self, number: int, message: Message) -> bool:
         """Send or queue a message about program `number`; keep its descriptors open. Return whether any is queued."""
-        if self.control is None:
+        if self.channel is None:
             return False
         self._queue.append((number, *codec.encode(message)))
         return self.flush()
@@ -169,10 +175,10 @@ class Child:
 
     def flush(self) -> bool:
         """Send the queued messages, and return whether any are left."""
-        while self._queue and self.control is not None:
+        while self._queue and self.channel is not None:
             _, data, fds = self._queue[0]
             try:
-                send_with_fds(self.control, data, fds)
+                send_with_fds(self.channel, data, fds)
             except (BlockingIOError, InterruptedError):
                 return True
             except OSError as error:
@@ -184,39 +190,35 @@ class Child:
             self._queue.popleft()
         return False
 
-    def receive(self) -> Iterator[Message]:
-        """Yield the child's pending messages. Raises EOFError if it has closed its channel."""
-        return receive(self.control, self.role) if self.control is not None else iter(())
 
-
-def receive(control: socket.socket, role: str) -> Iterator[Message]:
+def receive(channel: socket.socket, role: str) -> Iterator[Message]:
     """Yield a child's pending messages. Raises EOFError if it has closed its channel.
 
     A message is only dequeued after it was handled, so a crash can repeat it but not lose it.
     """
     for _ in range(_BATCH):
         try:
-            message = codec.receive(control, socket.MSG_DONTWAIT | socket.MSG_PEEK)
+            message = codec.receive(channel, socket.MSG_DONTWAIT | socket.MSG_PEEK)
         except BlockingIOError:
             return
         except codec.InvalidMessage as error:
             log.error("invalid message from %s: %s", role, error)
-            skip(control)
+            skip(channel)
             continue
         try:
             yield message
         finally:
-            if control.fileno() >= 0:
-                skip(control)
+            if channel.fileno() >= 0:
+                skip(channel)
 
 
-def receive_remaining(control: socket.socket, role: str) -> Iterator[Message]:
+def receive_remaining(channel: socket.socket, role: str) -> Iterator[Message]:
     """Yield all the messages that a child sent before it exited."""
     received = True
     try:
         while received:
             received = False
-            for item in receive(control, role):
+            for item in receive(channel, role):
                 received = True
                 yield item
     except EOFError:

@@ -1,7 +1,8 @@
 """The supervisor's side of clustering: joins and leaves, saves the membership, and runs the router process.
 
-The router speaks to the other hosts, and reports this host's address and keys (the *node*), which are passed on to the
-other children. A *seed* is the address of a member to join through; the *ring* is the cluster's set of keys.
+The *router* speaks to the other hosts, and reports this host's address and keys (the *node*), which are passed on to
+the other children. A *seed* is the address of a member to join through. The *ring* is the cluster's set of keys, and a
+key's *wear* is how often it has been used. A *drained* host gets no new connections.
 """
 
 from __future__ import annotations
@@ -51,20 +52,18 @@ class Cluster:
     """Runs the router while this switch is a member. The keeper process stores the state for the next supervisor."""
 
     def __init__(self, context: SupervisorContext, membership_path: str) -> None:
-        self._run_dir, self._file = (
-            context.run_dir,
-            MembershipFile(membership_path, Timer(context.loop, self._retry_save)),
-        )
+        self._run_dir, self._roles, self._router = context.run_dir, context.roles, context.roles.router
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
-        self.router, self._workers, self._relay = context.roles.router, context.roles.workers, context.roles.relay
-        self._gateway, self._compiler = context.roles.gateway, context.roles.compiler
+        self.membership_path = membership_path
+        self._file = MembershipFile(membership_path, Timer(context.loop, self._retry_save))
         #: For each child, the number of `SetNode` messages that it has not acknowledged.
         self._unacknowledged: Counter[Child] = Counter()
         self.membership: Membership | None = None
-        self._node = LocalNode()
-        self._must_join = False
-        #: A rejoin succeeds even if no member answers. With `_must_save`, the join fails if it cannot be saved.
-        self._rejoining = self._must_save = False
+        self.node = LocalNode()
+        #: The arguments of `begin`. A rejoin succeeds even if no member answers.
+        self._must_join = self._rejoining = False
+        #: True if the pending join fails unless it can be saved.
+        self._must_save = False
         #: The members that were last known to be alive.
         self._join_seeds: list[membership.Address] = []
         self._leaving = False
@@ -98,37 +97,37 @@ class Cluster:
                 table.announce_drain()
         settings = self._with_host_state(settings)
         self._file.load()
-        self._rejoining, self._must_save = rejoining, not self._file.restores(settings)
+        self._rejoining, self._must_save = rejoining, not self._file.is_up_to_date(settings)
         self.membership, self._must_join, self.failure, self._leaving = settings, must_join, None, False
         self._join_seeds = list(settings.seeds)
         if not settings.seeds:
             self.on_founded(settings.label)
         self._await_router(_ROUTER_TIMEOUT)
-        self._children.start(self.router)
+        self._children.start(self._router)
 
     def resume(self) -> None:
         item = self._keeper.stored.get("cluster")
         if item is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
-            self._node = LocalNode.from_document(item.document["node"])
+            self.node = LocalNode.from_document(item.document["node"])
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:
                 table.announce_drain()  # an earlier version may have drained this host
             self._join_seeds = list(self.membership.seeds)
             self._file.load()
-            if not self._file.restores(self.membership):
+            if not self._file.is_up_to_date(self.membership):
                 self._save()
             self._broadcast_node()
-            self._children.start(self.router)
+            self._children.start(self._router)
 
     def save_host_state(self) -> None:
         """Save the host's drain and options with its membership, if it has one. Raises SwitchError if that fails."""
         if self.membership is None or self._leaving:
             return
         before, self.membership = self.membership, self._with_host_state(self.membership)
-        if self._must_save or (before == self.membership and self._file.restores(before)):
+        if self._must_save or (before == self.membership and self._file.is_up_to_date(before)):
             return
         self._save()
-        if not self._file.restores(self.membership):
+        if not self._file.is_up_to_date(self.membership):
             raise SwitchError(f"this is in effect now, but a restart would undo it; {self._file.error}")
 
     def _with_host_state(self, member: Membership) -> Membership:
@@ -158,18 +157,16 @@ class Cluster:
         if self.membership is not None and self.membership.secure:
             self.manage_trust(client, ManageTrust(action="token"))
         else:
-            self._control.reply(client, {"ok": True, "result": self._token()})
-            self._control.drop(client)
+            self._control.finish(client, {"ok": True, "result": self._token()})
 
     def manage_trust(self, client: ControlClient, request: ManageTrust) -> None:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()
-        self._forwarded[number := next(self._number)] = self._hold(client)
-        self._children.send(self.router, 0, messages.TrustRequest(number, request.message()))
+        self._children.send(self._router, messages.TrustRequest(self._register_request(client), request.message()))
 
     def _check_owner(self, client: ControlClient) -> None:
-        if client.uid not in (0, os.geteuid()):
+        if not client.is_owner_or_root:
             raise SwitchError(
                 f"the switch in {self._run_dir} is user {os.geteuid()}'s: only that user and root may do this"
             )
@@ -185,9 +182,15 @@ class Cluster:
         client.busy = True
         return client
 
+    def _register_request(self, client: ControlClient) -> int:
+        """Return the number for a request to the router whose reply goes to `client`."""
+        number = next(self._number)
+        self._forwarded[number] = self._hold(client)
+        return number
+
     def _join(self, spec: ClusterSpec, *, rejoin: bool) -> None:
         if self.membership is None:
-            saved = membership.load(self._file.path)
+            saved = membership.load(self.membership_path)
             name = partial(membership.default_name, self._run_dir)
             settings = membership.resolve(spec, saved, name, self._network)
             self.begin(settings, must_join=spec.token is not None)
@@ -211,16 +214,17 @@ class Cluster:
         if spec.token is not None:
             self.failure = None
             self._await_router(_ROUTER_TIMEOUT)
-            self._children.send(self.router, 0, messages.Join(list(settings.seeds), rejoin))
+            self._children.send(self._router, messages.Join(list(settings.seeds), rejoin))
 
     def _leave(self, *, force: bool) -> None:
         if not force:
-            trust_file.check_removable(self._file.path)
+            trust_file.check_removable(self.membership_path)
         if self.membership is None:
-            if membership.remove(self._file.path) | trust_file.remove(self._file.path):
+            removed = [membership.remove(self.membership_path), trust_file.remove(self.membership_path)]
+            if any(removed):
                 raise SwitchError("this switch is not in a cluster; its saved membership was removed")
             raise SwitchError("this switch is not in a cluster")
-        membership.remove(self._file.path)
+        membership.remove(self.membership_path)
         self._begin_leaving(None)
 
     def _begin_leaving(self, failure: str | None) -> None:
@@ -228,24 +232,20 @@ class Cluster:
         self._file.cancel_retry()
         self.failure = failure
         self._leaving = True
-        self._await_router(_ROUTER_TIMEOUT if self.router.alive else 0.0)
-        self.stop()
-
-    def stop(self) -> None:
-        """Make the router leave the cluster and exit."""
-        self._children.dismiss(self.router)
+        self._await_router(_ROUTER_TIMEOUT if self._router.alive else 0.0)
+        self._children.dismiss(self._router)  # it leaves the cluster before it exits
 
     def _token(self) -> str:
         if self.membership is None:
             raise SwitchError(_NOT_IN_A_CLUSTER)
-        if not self._node.address:
+        if not self.node.address:
             raise SwitchError("this host currently has no address at which others can reach it: check its network")
-        return self.membership.token((self._node.address, self.membership.gossip_port), self._join_seeds)
+        return self.membership.token((self.node.address, self.membership.gossip_port), self._join_seeds)
 
     def _require_router(self) -> None:
-        if self.membership is None or not self._node.host:
+        if self.membership is None or not self.node.host:
             raise SwitchError(_NOT_IN_A_CLUSTER)
-        if not self.router.alive:
+        if not self._router.alive:
             raise SwitchError("the router is restarting: try again in a moment")
 
     def manage_keys(self, client: ControlClient, request: ManageKeys) -> None:
@@ -262,8 +262,8 @@ class Cluster:
             self._save()
             if self._file.error:
                 raise SwitchError(f"the keys are unchanged; {self._file.error}")
-        self._forwarded[number := next(self._number)] = self._hold(client)
-        self._children.send(self.router, 0, messages.KeyRequest(number, action, key or "", request.force))
+        number = self._register_request(client)
+        self._children.send(self._router, messages.KeyRequest(number, action, key or "", request.force))
 
     # Messages from and to the router
 
@@ -271,9 +271,9 @@ class Cluster:
         assert self.membership is not None
         must_join = self._must_join and self.pending
         start = messages.StartRouter(
-            self.membership.document(), must_join, self.pending, self._rejoining, self._file.path
+            self.membership.document(), must_join, self.pending, self._rejoining, self.membership_path
         )
-        self._children.send(self.router, 0, start)
+        self._children.send(self._router, start)
 
     def on_router_message(self, message: Message) -> None:
         member = self.membership
@@ -287,15 +287,14 @@ class Cluster:
             case messages.Secured() if member and not self._leaving:
                 self._update(replace(member, secure=True, enrollment=""))
             case messages.RestartRouter():
-                self.router.renewed = True
-                self.router.signal_exit()
+                self._router.request_exit()
             case messages.AddressChanged(address, bind) if member and not self._leaving:
                 self._update_node(address, bind)
                 self._confirm_keys()
             case messages.RingChanged(ring) if member and not self._leaving:
                 self._update(replace(member, ring=Ring.of(ring)))
-                if self._node.host:
-                    self._update_node(self._node.address, self._node.bind)
+                if self.node.host:
+                    self._update_node(self.node.address, self.node.bind)
                 self._confirm_keys()
             case messages.SerfKeysChanged(changed) if member and member.serf is not None:
                 self._update(replace(member, serf=replace(member.serf, keys=changed)))
@@ -326,27 +325,23 @@ class Cluster:
         settings = self.membership
         header_keys = tuple(keys.derive(secret, keys.HEADER) for secret in settings.ring.secrets)
         node = LocalNode(settings.name, address, bind, settings.port_range, header_keys)
-        if node != self._node:
-            self._node = node
+        if node != self.node:
+            self.node = node
             if not self.pending:
                 self._store_in_keeper()
             self._broadcast_node()
 
     def _broadcast_node(self) -> None:
-        for child in (*self._workers, self._relay, self._gateway, self._compiler):
+        for child in (*self._roles.workers, self._roles.relay, self._roles.gateway, self._roles.compiler):
             self._send_node(child)
 
     def _send_node(self, child: Child) -> None:
-        if child.control is not None:
+        if child.channel is not None:
             self._unacknowledged[child] += 1
-            self._children.send(child, 0, messages.SetNode(self._node))
-
-    @property
-    def node(self) -> LocalNode:
-        return self._node
+            self._children.send(child, messages.SetNode(self.node))
 
     def on_child_start(self, child: Child) -> None:
-        if self._node.host:
+        if self.node.host:
             self._send_node(child)
 
     def on_node_applied(self, child: Child) -> None:
@@ -361,7 +356,7 @@ class Cluster:
     def _confirm_keys(self) -> None:
         """Notify the router once the cluster's keys are saved and every child uses them."""
         if self.membership and self._file.has_keys_of(self.membership) and not any(self._unacknowledged.values()):
-            self._children.send(self.router, 0, messages.RingApplied(self.membership.ring.document()))
+            self._children.send(self._router, messages.RingApplied(self.membership.ring.document()))
 
     def _answer(self, number: int, reply: wire.Message) -> None:
         client = self._forwarded.pop(number)
@@ -382,7 +377,7 @@ class Cluster:
 
     def remove_tunnel(self) -> None:
         """Remove the WireGuard device, after the router has exited for good."""
-        trust_file.remove_tunnel(self._file.path)
+        trust_file.remove_tunnel(self.membership_path)
 
     def _retry_save(self) -> None:
         self._save()
@@ -396,17 +391,17 @@ class Cluster:
         self._timeout.start(_ROUTER_TIMEOUT)  # until `_finish`
         if not self._leaving:
             self._fail("the router does not answer: see the switch's log")
-        elif self.router.alive:
-            self.router.kill()
+        elif self._router.alive:
+            self._router.kill()
         else:
             self._complete_leave()
 
     def _fail(self, reason: str) -> None:
-        is_first_join = not self._node.host  # otherwise this host is already a member
+        is_first_join = not self.node.host  # otherwise this host is already a member
         if is_first_join:
             self.membership = None
             self._file.cancel_retry()
-            self.stop()
+            self._children.dismiss(self._router)
         elif not self._leaving:
             self._save()  # save what has changed during the join
             self._confirm_keys()
@@ -415,15 +410,12 @@ class Cluster:
     def _complete_leave(self) -> None:
         self.membership, self._leaving = None, False
         self._keeper.drop("cluster")
-        table = Table(self._run_dir.table)
-        try:
+        with closing(Table(self._run_dir.table)) as table:
             table.forget_cluster()
-        finally:
-            table.close()
-        self._node = LocalNode()
+        self.node = LocalNode()
         self._broadcast_node()
         try:
-            trust_file.remove(self._file.path)
+            trust_file.remove(self.membership_path)
         except SwitchError as error:
             self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")
@@ -431,7 +423,7 @@ class Cluster:
 
     def _store_in_keeper(self) -> None:
         assert self.membership is not None
-        document = {"membership": self.membership.document(), "node": self._node.document()}
+        document = {"membership": self.membership.document(), "node": self.node.document()}
         self._keeper.put("cluster", document)
 
     def _save(self) -> None:
@@ -445,10 +437,8 @@ class Cluster:
         self._timeout.cancel()
         waiting, self._waiting = self._waiting, []
         for client in waiting:
-            if failure is not None:
-                self._control.reply(client, {"ok": False, "error": failure})
-            else:
-                self._control.reply(client, {"ok": True, "result": self._join_result()})
+            reply = {"ok": True, "result": self._join_result()} if failure is None else {"ok": False, "error": failure}
+            self._control.reply(client, reply)
             client.sock.close()
 
     def _join_result(self) -> dict[str, Any] | None:
@@ -465,7 +455,7 @@ class Cluster:
         return {
             "label": self.membership.label,
             "name": self.membership.name,
-            "address": self._node.address,
+            "address": self.node.address,
             "secure": self.membership.secure,
             "key": {"name": key, "worn": used_fraction(self.membership.wear.get(key, 0))},
             "serf": serf and {"port": serf.port, "encrypted": bool(serf.keys)},

@@ -21,7 +21,7 @@ def serve_runtime(
 ) -> None:
     """Pass the connection of `appswitch-runc`, the OCI runtime, to a new process. Raises SwitchError if refused."""
     _check_root(client)
-    if request.firewalled is not None:  # that new process reports a network namespace with a firewall
+    if request.firewalled is not None:  # sent by the process forked below, for a network namespace with a firewall
         sandboxes.isolate(request.firewalled)
         context.control.reply(client, {"ok": True})
         return

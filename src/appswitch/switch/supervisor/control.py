@@ -6,13 +6,13 @@ import logging
 import os
 import select
 import socket
-from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.linux.acceptor import Acceptor
+from appswitch.model.identity import Refusal
 from appswitch.switch import other_hosts
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.registry import ProgramEntry
@@ -43,6 +43,11 @@ class ControlClient:
         self.is_launcher = False
         self.busy = False
 
+    @property
+    def is_owner_or_root(self) -> bool:
+        """Whether the client's user is the one who runs the switch, or root."""
+        return self.uid in (0, os.geteuid())
+
 
 def listen(path: str, mode: int, gid: int | None) -> socket.socket:
     """Create a listening UNIX socket with this mode and group. Raises SwitchError if that fails."""
@@ -65,7 +70,7 @@ def _log_exhaustion(error: OSError) -> None:
 
 
 class ControlServer:
-    """Calls `on_request` with each complete request, and sends any SwitchError that it raises to the client."""
+    """Calls `on_request` with each complete request, and sends any SwitchError or Refusal from it to the client."""
 
     def __init__(
         self,
@@ -77,7 +82,6 @@ class ControlServer:
         self._loop = loop
         self._listener: socket.socket | None = None
         self._on_request, self._report_timeout, self._on_close = on_request, on_timeout, on_close
-        self._uid = os.geteuid()
         #: Maps each client to the ID of its timeout.
         self._clients: dict[ControlClient, int] = {}
         self._acceptor: Acceptor | None = None
@@ -112,10 +116,13 @@ class ControlServer:
         except OSError:
             return False
 
-    def refuse(self, client: ControlClient, reason: str) -> None:
-        """Send an error and close the connection."""
-        self.reply(client, {"ok": False, "error": reason})
+    def finish(self, client: ControlClient, reply: wire.Message) -> None:
+        """Send a reply and close the connection."""
+        self.reply(client, reply)
         self.drop(client)
+
+    def refuse(self, client: ControlClient, reason: str) -> None:
+        self.finish(client, {"ok": False, "error": reason})
 
     def drop(self, client: ControlClient) -> None:
         if self.release(client):
@@ -152,19 +159,19 @@ class ControlServer:
         sock = socket.socket(fileno=fd)
         sock.setblocking(False)
         client = ControlClient(sock)
-        if self._is_over_limit(client.uid):
+        if self._is_over_limit(client):
             self.reply(client, {"ok": False, "error": "the switch has too many requests at once: try again"})
             sock.close()
             return
         self.reset_timeout(client)
         self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_client, client))
 
-    def _is_over_limit(self, uid: int) -> bool:
+    def _is_over_limit(self, client: ControlClient) -> bool:
         if len(self._clients) >= MAX_CLIENTS:
             return True
-        if uid in (0, self._uid):
+        if client.is_owner_or_root:
             return False
-        return Counter(client.uid for client in self._clients)[uid] >= MAX_CLIENTS_PER_USER
+        return sum(other.uid == client.uid for other in self._clients) >= MAX_CLIENTS_PER_USER
 
     def _on_client(self, client: ControlClient, _: int) -> None:
         try:
@@ -190,7 +197,7 @@ class ControlServer:
         client.fds = fds
         try:
             self._on_request(client, message)
-        except SwitchError as error:
+        except (SwitchError, Refusal) as error:
             self.refuse(client, str(error))
         except Exception:
             log.exception("a request of user %d failed", client.uid)

@@ -13,7 +13,8 @@ from appswitch.linux import device
 
 _LISTENER_LINK = "anon_inode:seccomp notify"
 #: The allowed counts for each kind of descriptor, in the order in which they are sent. `listener` is the seccomp
-#: listener, `device` the program's network device, and `trace` the file to which its calls are logged. `runner` leads
+#: listener, `device` the program's network device, and `trace` the file to which its calls are logged. `acceptors` (TCP
+#: listeners), `diags` (sock_diag), `dns` and `route` (rtnetlink) are sockets in its network namespace. `runner` leads
 #: to the process that runs its health checks. `cgroup` and `fallback` come with `--generator kernel`, and `engine` is a
 #: socket in a container engine's network namespace.
 _COUNTS: dict[str, tuple[int, ...]] = {

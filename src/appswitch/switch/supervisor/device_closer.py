@@ -39,17 +39,13 @@ class DeviceCloser:
 
     def _close(self) -> None:
         fds, self._fds = self._fds, []
-        if len(fds) > _MAX_INLINE:
-            self._close_in_child(fds)
-        else:
+        if len(fds) <= _MAX_INLINE:
             close_devices(fds)
-
-    def _close_in_child(self, fds: list[int]) -> None:
-        """Fork a process that closes the devices after this process has closed its copies."""
-        read_end, write_end = os.pipe()
+            return
+        read_end, write_end = os.pipe()  # its EOF tells the child that this process has closed its copies
         with open(read_end, "rb"), open(write_end, "wb"):
             try:
-                self._forks.spawn("appswitch-end", partial(_close_later, read_end, fds), [read_end, *fds])
+                self._forks.spawn("appswitch-end", partial(_close_after_eof, read_end, fds), [read_end, *fds])
             except OSError as error:
                 log.error("cannot start a process to close %d devices: %s", len(fds), error)
                 self.add(fds)
@@ -58,9 +54,8 @@ class DeviceCloser:
                 os.close(fd)
 
 
-def _close_later(wait: int, fds: list[int]) -> None:
-    """Wait until the supervisor has closed its copies, then close the devices."""
-    os.read(wait, 1)
+def _close_after_eof(pipe: int, fds: list[int]) -> None:
+    os.read(pipe, 1)
     close_devices(fds)
 
 

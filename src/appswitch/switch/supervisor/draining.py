@@ -6,7 +6,6 @@ The state is a *mark* on the program or the host in the service table (model.sta
 from __future__ import annotations
 
 import logging
-import os
 import signal
 import time
 from collections.abc import Callable
@@ -20,7 +19,6 @@ from appswitch.control.validation import malformed
 from appswitch.linux import namespace, program_cgroup
 from appswitch.model import draining, states
 from appswitch.model.draining import DrainRequest
-from appswitch.model.identity import Refusal
 from appswitch.switch import short_names
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
@@ -42,10 +40,11 @@ class Draining:
         self._context, self._view, self._save_host = context, view, save_host
         #: The programs that a forked process (`stopping.run`) is waiting for.
         self._stopping: set[int] = set()
+        #: The numbers of the last programs that `stop` was applied to.
         self.stopped: list[int] = []
 
     def handle(self, client: ControlClient, drain: Drain) -> None:
-        """Apply the request, and reply with the state of each selected program. Raises SwitchError on failure."""
+        """Apply the request, and reply with the state of each selected program. Raises SwitchError or Refusal."""
         context = self._context
         request = DrainRequest(drain.action, drain.name, drain.programs, drain.pid, drain.seconds, drain.grace)
         if request.is_for_host and request.action not in (draining.DRAIN, draining.UNDRAIN):
@@ -54,14 +53,12 @@ class Draining:
             if request.name:
                 with closing(Table(context.run_dir.table, readonly=True)) as table:
                     request = request._replace(name=short_names.full_name(table, request.name))
-            entries, skipped = self._select(request, None if client.uid in (0, os.geteuid()) else client.uid)
+            entries, skipped = self._select(request, None if client.is_owner_or_root else client.uid)
             with closing(Table(context.run_dir.table)) as table:
                 if request.action != draining.SHOW:
                     _mark(table, request, entries)
                     self._remember(request.action, [entry.number for entry in entries])
                 result = [_row(table, None)] if request.is_for_host else [_row(table, entry) for entry in entries]
-        except Refusal as refusal:
-            raise SwitchError(str(refusal)) from None
         except OSError as error:
             raise SwitchError(f"the switch cannot record it ({error}): free space in {context.run_dir}") from None
         if request.is_for_host:
@@ -70,8 +67,7 @@ class Draining:
             self.start_stopping()
         if drain.list_skipped:  # the selected programs of other users
             result += [{"skipped": why} for why in skipped]
-        context.control.reply(client, {"ok": True, "result": result})
-        context.control.drop(client)
+        context.control.finish(client, {"ok": True, "result": result})
 
     def _remember(self, action: str, numbers: list[int]) -> None:
         if action == draining.STOP:
@@ -102,10 +98,9 @@ class Draining:
             entries = [one for one in view.entries if one.number not in self._stopping and stopping.pending(table, one)]
         if not entries:
             return
-        keep = [fd for entry in view.entries for fd in (entry.diags.queries, *entry.fds.get("engine", ()))]
         numbers, work = {entry.number for entry in entries}, partial(stopping.run, view, entries)
         try:
-            context.forks.spawn("appswitch-stop", work, keep, signal.SIGTERM, partial(self._on_exit, numbers))
+            context.forks.spawn("appswitch-stop", work, view.fds, signal.SIGTERM, partial(self._on_exit, numbers))
         except OSError as error:  # retried when `stop` polls for progress
             log.error("no process can be started to stop programs: %s", error)
             return

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Callable
 from contextlib import closing
 from functools import partial
@@ -9,12 +10,14 @@ from typing import Any, TypeVar
 
 from appswitch import __version__
 from appswitch.control import capabilities, requests
+from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.linux import priority
-from appswitch.switch import other_hosts
+from appswitch.switch import membership, other_hosts
 from appswitch.switch.queries import apps, history, queries, traffic
 from appswitch.switch.queries.view import View
-from appswitch.switch.supervisor import containers, settings_request
+from appswitch.switch.settings.effective import Settings, actual_socket
+from appswitch.switch.supervisor import containers
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -44,7 +47,6 @@ def handler_table(
     policy: PolicyUpdates,
     programs: Programs,
     shutdown: Shutdown,
-    membership_path: str,
 ) -> HandlerTable:
     """Build the table. `view` returns a snapshot of the supervisor's state."""
     handlers: HandlerTable = {}
@@ -53,6 +55,7 @@ def handler_table(
     def on(kind: type[R], handler: Callable[[ControlClient, R], None]) -> None:
         handlers[kind] = handler
 
+    # Three variants of `on` that run `answer` in a forked process, and send its result. They differ in its arguments.
     def forked(kind: type[R], answer: Callable[[View, R], object]) -> None:
         on(kind, lambda client, request: processes.ask(client, request, lambda view: answer(view, request)))
 
@@ -73,7 +76,7 @@ def handler_table(
     on(requests.Drain, draining.handle)
     on(requests.ChangeTags, programs.tagging.handle)
     on(requests.OpenPort, programs.open_requests.handle)
-    on(requests.SyncSettings, partial(settings_request.handle, context, cluster))
+    on(requests.SyncSettings, partial(_sync_settings, context, cluster))
     on(requests.ServeMetrics, api.add_metrics)
     on(requests.StopSwitch, shutdown.down)
     on(requests.UpgradeSwitch, Upgrader(context, shutdown).handle)
@@ -85,7 +88,7 @@ def handler_table(
 
     # These may be slow, so each runs in a process of its own, and returns its result.
     forked(requests.ManagePolicy, policy.answer)
-    forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, membership_path))
+    forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, cluster.membership_path))
     listing(requests.GetStatus, queries.status)
     listing(requests.ListServices, queries.services)
     listing(requests.ListMembers, queries.members)
@@ -114,6 +117,29 @@ def _read_table(answer: Callable[[View, Table, R], object], view: View, request:
 
 def _send_capabilities(context: SupervisorContext, client: ControlClient, _: requests.GetCapabilities) -> None:
     result = {"version": __version__, "capabilities": capabilities.CURRENT}
+    context.control.reply(client, {"ok": True, "result": result})
+
+
+def _sync_settings(
+    context: SupervisorContext, cluster: Cluster, client: ControlClient, request: requests.SyncSettings
+) -> None:
+    """Reply with the effective settings and the saved options, for `up` to compare. Save any new `options` first."""
+    stored = context.keeper.stored
+    if request.options is not None:
+        if not client.is_owner_or_root:
+            raise SwitchError("only the switch's owner and root can change its settings")
+        options = membership.saved_options(request.options)
+        context.keeper.put("settings", stored["settings"].document | {"options": options})
+        cluster.save_host_state()
+    document = stored["settings"].document
+    settings = Settings.of(document).with_value(Settings.log_level, logging.getLevelName(document["level"]).lower())
+    if "metrics" in stored:
+        settings = settings.with_value(Settings.metrics, stored["metrics"].document["address"])
+    result = {
+        "values": settings.comparable() | actual_socket(context.run_dir),
+        "options": document.get("options"),  # None if an older version has started the switch
+        "cluster": cluster.summary(),
+    }
     context.control.reply(client, {"ok": True, "result": result})
 
 

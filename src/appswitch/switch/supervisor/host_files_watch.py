@@ -6,7 +6,6 @@ forked process then enters the programs' mount namespaces one by one.
 
 from __future__ import annotations
 
-import fcntl
 import logging
 import os
 import select
@@ -14,19 +13,16 @@ import signal
 import socket
 import struct
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import partial
-from typing import NamedTuple
 
-from appswitch.control.paths import RunDir
 from appswitch.launch import host_files
-from appswitch.linux import libc
-from appswitch.linux.capabilities import SIOCGSKNS
+from appswitch.linux import libc, namespace
 from appswitch.linux.program_cgroup import namespace_of
 from appswitch.model.address import unpack
-from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.processes import Exit
-from appswitch.switch.registry import ProgramEntry, Registry
-from appswitch.switch.supervisor.forks import Forks
+from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.supervisor.context import SupervisorContext
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -35,17 +31,10 @@ _EVENT = struct.Struct("=iIII")
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
 
 
-class HostsEntry(NamedTuple):
-    """What a program's /etc/hosts needs. `hostname` is None unless the program has its own."""
-
-    hostname: str | None
-    address: str
-    uid: int
-
-
 class HostFiles:
-    def __init__(self, run_dir: RunDir, registry: Registry, loop: SupervisorLoop, forks: Forks) -> None:
-        self._run_dir, self._registry, self._loop, self._forks = run_dir, registry, loop, forks
+    def __init__(self, context: SupervisorContext) -> None:
+        self._run_dir, self._registry = context.run_dir, context.registry
+        self._loop, self._forks = context.loop, context.forks
         self._fd = -1
         self._running = self._changed_again = False
 
@@ -102,13 +91,13 @@ def events(data: bytes) -> Iterator[tuple[int, bytes]]:
 def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str) -> None:
     programs = _by_network(entries)
     text, file_ids, hostname = host_files.read_hosts(), host_files.file_ids(), socket.gethostname()
-    for pid, program in _namespaces(programs):
-        hosts = host_files.hosts(text, program.hostname or hostname, program.address)
+    for pid, entry in _namespaces(programs):
+        hosts = host_files.hosts(text, entry.hostname or hostname, unpack(entry.identity.vip))
         child = os.fork()  # a process cannot leave a user namespace that it has entered
         if child == 0:
             try:
                 _enter(pid)
-                host_files.renew(resolv_conf, scratch_dir, hosts, file_ids, program.uid)
+                host_files.renew(resolv_conf, scratch_dir, hosts, file_ids, entry.identity.uid)
             except OSError as error:
                 log.info("process %d does not see what the host's files say now: %s", pid, error)
             finally:
@@ -116,26 +105,20 @@ def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str
         os.waitpid(child, 0)
 
 
-def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, HostsEntry]:
+def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, ProgramEntry]:
     """Return the programs by the inode of their network namespace, which all processes of a program share."""
     programs = {}
     for entry in entries:
-        program = HostsEntry(entry.hostname, unpack(entry.identity.vip), entry.identity.uid)
-        try:
-            if entry.attached:
-                fd = fcntl.ioctl(entry.diags.queries, SIOCGSKNS)
-                programs[os.fstat(fd).st_ino] = program
-                os.close(fd)
-            else:  # it is starting, and may already have its mounts
-                programs[namespace_of(entry.pid)] = program
-        except OSError:
-            pass  # it has exited
-    for other in (0, _inode("self", "net")):
-        programs.pop(other, None)
+        with suppress(OSError):  # it has exited
+            # One that is not attached is still starting, but may already have its mounts.
+            inode = namespace.of_socket(entry.diags.queries) if entry.attached else namespace_of(entry.pid)
+            programs[inode] = entry
+    for invalid in (0, _inode("self", "net")):  # unknown, or the host's own
+        programs.pop(invalid, None)
     return programs
 
 
-def _namespaces(programs: dict[int, HostsEntry]) -> Iterator[tuple[int, HostsEntry]]:
+def _namespaces(programs: dict[int, ProgramEntry]) -> Iterator[tuple[int, ProgramEntry]]:
     """Yield one process for each mount namespace of these programs, with its program."""
     seen = {_inode("self", "mnt")}
     for pid in filter(str.isdigit, os.listdir("/proc")):

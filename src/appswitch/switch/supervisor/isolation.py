@@ -1,4 +1,7 @@
-"""Moves a program that has stalled a worker to a dedicated ("fenced") worker, so that it cannot stall others again."""
+"""Moves a program that has stalled a worker to a dedicated ("fenced") worker, so that it cannot stall others again.
+
+A worker is a process that answers programs' trapped system calls. Normally many programs share one.
+"""
 
 from __future__ import annotations
 
@@ -41,13 +44,13 @@ class Isolation:
         self, workers: list[Child], add_worker: Callable[[], None], registry: Registry, children: Children
     ) -> None:
         self._workers, self._shared_count = workers, len(workers)
-        self._make, self._registry, self._children = add_worker, registry, children
+        self._add_worker, self._registry, self._children = add_worker, registry, children
         self._strikes = Strikes()
 
     def resume(self) -> None:
         """Recreate the fenced workers of the previous supervisor."""
         while any(entry.worker >= len(self._workers) for entry in self._registry.attached()):
-            self._make()
+            self._add_worker()
 
     def is_shared(self, child: Child) -> bool:
         return child in self._workers[: self._shared_count]
@@ -94,6 +97,6 @@ class Isolation:
         free = [index for index in range(self._shared_count, len(self._workers)) if not loads[index]]
         if len(own_workers) < MAX_FENCED_PER_USER and (free or len(loads) < MAX_FENCED):
             if not free:
-                self._make()
+                self._add_worker()
             return free[0] if free else len(self._workers) - 1
         return min(own_workers or loads, key=lambda index: loads[index])

@@ -53,6 +53,7 @@ class KernelPrograms:
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._children, self._compiler = context.children, context.roles.compiler
         self._numbers = itertools.count()
+        #: The callbacks of `when_compiled`, by the number of their request to the compiler.
         self._waiting: dict[int, Callable[[], object]] = {}
 
     def _hooks(self) -> list[int]:
@@ -64,13 +65,13 @@ class KernelPrograms:
     def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
         """Attach the hooks to a program's cgroup, and add their descriptors to `fds`. Raises SwitchError on failure."""
         uses_hooks = entry.options.generator == KERNEL
-        if [len(fds["cgroup"]), len(fds["fallback"])] != [uses_hooks] * 2 or not all(
-            map(program_cgroup.is_group, fds["cgroup"])
-        ):
+        count = 1 if uses_hooks else 0
+        has_right_counts = len(fds["cgroup"]) == len(fds["fallback"]) == count
+        if not has_right_counts or not all(map(program_cgroup.is_group, fds["cgroup"])):
             raise SwitchError("the program's descriptors are malformed: use the same version of both")
         if not uses_hooks:
             return
-        if not is_in_switch_namespace(view(fds["fallback"][0])):
+        if not is_in_switch_namespace(view(fds["fallback"][0])):  # a TCP socket that the program has created
             raise SwitchError(
                 "--generator kernel needs the switch's network namespace, and this process is in another (in a systemd "
                 "unit, PrivateNetwork=): start it there, or leave the option out"
@@ -94,9 +95,9 @@ class KernelPrograms:
             self._children.start(self._compiler)
 
     def on_compiler_start(self, node: LocalNode) -> None:
-        self._children.send(self._compiler, 0, messages.StartCompiler(self._hooks(), node))
+        self._children.send(self._compiler, messages.StartCompiler(self._hooks(), node))
         for number in self._waiting:
-            self._children.send(self._compiler, 0, messages.Compile(number))
+            self._children.send(self._compiler, messages.Compile(number))
 
     def when_compiled(self, then: Callable[[], object]) -> None:
         """Call `then` when the BPF maps match the current table, or at once if no program uses them."""
@@ -105,15 +106,15 @@ class KernelPrograms:
             return
         self.start_if_wanted()
         self._waiting[number := next(self._numbers)] = then
-        self._children.send(self._compiler, 0, messages.Compile(number))
+        self._children.send(self._compiler, messages.Compile(number))
 
-    def compiled(self, number: int) -> None:
+    def on_compiled(self, number: int) -> None:
         self._waiting.pop(number, lambda: None)()
 
     def on_program_exit(self, entry: ProgramEntry) -> None:
         """Remove the cgroup of an exited program, and stop the compiler if no program needs it."""
         for group in entry.fds.pop("cgroup", ()):
-            self._remove(group, _REMOVAL_TRIES)
+            self._remove_cgroup(group, _REMOVAL_TRIES)
             if self.is_wanted():
                 return
             if self._compiler.alive:
@@ -137,11 +138,11 @@ class KernelPrograms:
                         table.records.put(compiled.GATES, record.key, None)
             compiled.remove(self._run_dir.table)
         for number in list(self._waiting):
-            self.compiled(number)
+            self.on_compiled(number)
 
-    def _remove(self, group: int, tries: int) -> None:
+    def _remove_cgroup(self, group: int, tries: int) -> None:
         if program_cgroup.remove(group) or not tries:
             self._loop.close_later([group])
         else:
             pause = _REMOVAL_PAUSE * 2 ** (_REMOVAL_TRIES - tries)
-            self._loop.call_later(pause, partial(self._remove, group, tries - 1))
+            self._loop.call_later(pause, partial(self._remove_cgroup, group, tries - 1))

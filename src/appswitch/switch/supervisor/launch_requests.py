@@ -16,7 +16,6 @@ from appswitch.launch import filter, host_files, launcher, namespace_setup
 from appswitch.linux import device, features
 from appswitch.model import run_arguments
 from appswitch.model.address import unpack
-from appswitch.model.identity import Refusal
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch.program_request import check_request
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -36,7 +35,7 @@ _MALFORMED = "the launcher's request is malformed or too large"
 
 
 class LaunchRequests:
-    """Handles the launcher's requests. If a handler raises SwitchError, the client and its identity are dropped."""
+    """Handles the launcher's requests. If a handler refuses one, the client and its identity are dropped."""
 
     def __init__(self, context: SupervisorContext, programs: Programs) -> None:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
@@ -44,10 +43,7 @@ class LaunchRequests:
 
     def check(self, client: ControlClient, request: CheckLaunch) -> None:
         registration, command_index = self._parse(request)
-        try:
-            check_request(registration.message())
-        except Refusal as refusal:
-            raise SwitchError(str(refusal)) from None
+        check_request(registration.message())
         self._reply(client, struct.pack("!I", command_index))
 
     def describe_veth(self, client: ControlClient, request: DescribeVeth) -> None:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from contextlib import closing
 from dataclasses import replace
@@ -32,21 +31,18 @@ class OpenRequests:
         self._context, self._save, self._remove = context, save, remove
 
     def handle(self, client: ControlClient, request: OpenPort) -> None:
-        """Open the port. Raises SwitchError, and changes nothing, if that is not possible."""
+        """Open the port. Raises SwitchError or Refusal, and changes nothing, if that is not possible."""
         number, port = request.program, request.port
         entry = self._context.registry.entries.get(number)
         if entry is None or not entry.attached or published_ports.has_exited(entry):
             raise SwitchError(f"no program {number} runs on this host: `appswitch ps` shows those that do")
-        if client.uid not in (0, os.geteuid(), entry.identity.uid):
+        if not client.is_owner_or_root and client.uid != entry.identity.uid:
             raise SwitchError(
                 f"program {number} is user {entry.identity.uid}'s: only that user and root may open its ports"
             )
         if entry.identity.name is None:
             raise SwitchError(opening.NEEDS_NAME)
-        try:
-            self._open(entry, Opening(port, port), client.uid)
-        except Refusal as refusal:
-            raise SwitchError(str(refusal)) from None
+        self._open(entry, Opening(port, port), client.uid)
         # The port is already listening, so a client that is faster than the worker waits in its queue.
         self._context.control.reply(client, {"ok": True})
 
@@ -55,7 +51,7 @@ class OpenRequests:
         context, entries = self._context, self._context.registry.entries.values()
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
         if not set(wanted.places()).isdisjoint(entry.places):
-            return
+            return  # it is already open
         conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
         if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
             self._remove(ended)
@@ -70,4 +66,4 @@ class OpenRequests:
         entry.options = options
         self._save(entry)
         added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:])
-        context.children.send(context.roles.workers[entry.worker], entry.number, added)
+        context.children.send(context.roles.workers[entry.worker], added, entry.number)

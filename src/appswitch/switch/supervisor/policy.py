@@ -33,17 +33,15 @@ _MIN_INTERVAL, _RETRY_DELAY = 0.05, 3.0
 class PolicyUpdates:
     """Updates this host's policy whenever another host announces a version (HEAD) or a part of its text (PIECE)."""
 
-    def __init__(
-        self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View], membership_path: str
-    ) -> None:
+    def __init__(self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View]) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
-        self._cluster, self._view, self._path = cluster, view, history.path_beside(membership_path)
-        self._membership_path = membership_path
+        self._cluster, self._view, self._path = cluster, view, history.path_beside(cluster.membership_path)
         self._is_requested = self._adopted = False
         #: The pidfd of the running update.
         self._running: int | None = None
         self._not_before = 0.0
         self._timer = Timer(self._loop, self._start)
+        #: The label of the cluster that this host has created, if any.
         self._founded: str | None = None
         cluster.on_founded = self._on_founded
 
@@ -104,7 +102,7 @@ class PolicyUpdates:
 
     def _store(self, view: View, table: Table) -> Store:
         label = self._cluster.membership.label if self._cluster.membership else ""
-        return Store(view, table, self._path, label, label == self._founded, self._membership_path)
+        return Store(view, table, self._path, label, label == self._founded, self._cluster.membership_path)
 
     def _on_exit(self, status: Exit) -> None:
         self._running, self._not_before = None, time.monotonic() + _MIN_INTERVAL

@@ -11,7 +11,7 @@ import os
 import select
 import time
 from collections import deque
-from contextlib import closing
+from contextlib import closing, suppress
 from functools import partial
 
 from appswitch.channel import messages
@@ -63,16 +63,13 @@ class Programs:
         self._relay, self._workers = context.roles.relay, context.roles.workers
         self._cluster, self._isolation, self._shutdown = cluster, isolation, shutdown
         self.pool = pool
-        self._uid = os.geteuid()
         self.nameserver = resolver_address(self._registry.network)
         #: The number of programs that the compiled launcher has started under this supervisor.
         self.launched = 0
         self.starting = StartingPrograms(self._loop, self._relay, self._on_ready)
         self.tracers = Tracers(context, self._on_traced)
         self.kernel = kernel_programs.KernelPrograms(context)
-        self.tagging = Tagging(
-            context, self._save, lambda entries: self.sandboxes.retagged(entries), self.kernel.when_compiled
-        )
+        self.tagging = Tagging(context, self.kernel, self._save, lambda entries: self.sandboxes.retagged(entries))
         self.sandboxes: SandboxTracker = SandboxTracker(context, self.tagging, self._save)
         self.ownership = Ownership(context)
         self.open_requests = OpenRequests(context, self._save, self._remove)
@@ -81,7 +78,7 @@ class Programs:
         self._exited: deque[ProgramEntry] = deque()
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
-        self._worker_fds = WorkerFds(context.loop, context.forks, context.keeper, context.children)
+        self._worker_fds = WorkerFds(context)
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
@@ -93,8 +90,7 @@ class Programs:
     def sync_table(self) -> None:
         """Make the table list exactly these programs. A crash may have left it in the middle of a change."""
         entries = self._registry.entries
-        table = Table(self._run_dir.table)
-        try:
+        with closing(Table(self._run_dir.table)) as table:
             users.publish_local(table, {entry.identity.uid for entry in entries.values()})
             self.ownership.refresh(table)
             for number in table.programs().keys() - entries.keys():
@@ -104,8 +100,6 @@ class Programs:
             for vip in {*table.claims_of_host(""), *(entry.identity.vip for entry in entries.values())}:
                 table.set_claims(vip, self._registry.claims(vip))
             self.sandboxes.update_all(table)
-        finally:
-            table.close()
 
     # Requests
 
@@ -128,23 +122,19 @@ class Programs:
         """Give the client the identity that it requests. Return the program's entry, and warnings for its user."""
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
-        try:
-            request = check_request(registration.message(), registration.argv, registration.user)
-            uid = self._user(request, client)
-            pid, container = containers.process_of(client, registration)
-            if container and request.options.generator != SECCOMP:
-                raise Refusal("containers can only use the seccomp generator: leave --generator out")
-            with closing(Table(self._run_dir.table)) as table:
-                if denied := owners.denied_container(table, container, self._registry.attached()):
-                    entry, warnings = self._registry.claim(request, uid=uid, pid=pid, given=denied), list[str]()
-                    entry.container = container
-                else:
-                    entry = self._claim(table, request, uid, pid)
-                    entry.container = container
-                    warnings = self._complete(table, entry, client.uid)
-            self._reserve_ports(entry, client.uid)
-        except Refusal as refusal:
-            raise SwitchError(str(refusal)) from None
+        request = check_request(registration.message(), registration.argv, registration.user)
+        uid = self._user(request, client)
+        pid, container = containers.process_of(client, registration)
+        if container and request.options.generator != SECCOMP:
+            raise Refusal("containers can only use the seccomp generator: leave --generator out")
+        with closing(Table(self._run_dir.table)) as table:
+            if denied := owners.denied_container(table, container, self._registry.attached()):
+                entry = self._registry.claim(request, uid=uid, pid=pid, given=denied)
+            else:
+                entry = self._claim(table, request, uid, pid)
+            entry.container = container
+            warnings = [] if denied else self._complete(table, entry, client.uid)
+        self._reserve_ports(entry, client.uid)
         client.entry = entry
         self.pool.sample_load()
         self._keeper.put("numbers", {"next": entry.number + 1})
@@ -152,8 +142,9 @@ class Programs:
         warnings += group_typo_warnings(key for key, _ in entry.identity.tags)
         warnings += published_ports.gateway_warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
-        for warning in warnings if container and not container.is_exec else ():
-            log.warning("%s: %s", entry.identity.label, warning)
+        if container and not container.is_exec:
+            for warning in warnings:
+                log.warning("%s: %s", entry.identity.label, warning)
         return entry, warnings
 
     def _user(self, request: ProgramRequest, client: ControlClient) -> int:
@@ -161,9 +152,9 @@ class Programs:
         if request.user is not None and client.uid != 0:
             raise SwitchError("only root can run a program as another user: leave --user out")
         uid = client.uid if request.user is None else request.user
-        if self._uid not in (0, uid):
+        if os.geteuid() not in (0, uid):
             raise SwitchError(
-                f"the switch in {self._run_dir} runs as user {self._uid}, who cannot serve a program of user "
+                f"the switch in {self._run_dir} runs as user {os.geteuid()}, who cannot serve a program of user "
                 f"{uid}: run the program as that user, or under root's switch or your own"
             )
         return uid
@@ -179,6 +170,7 @@ class Programs:
         return self._registry.claim(request, uid=uid, pid=pid, hosts=table if self._cluster.is_member else None)
 
     def _complete(self, table: Table, entry: ProgramEntry, client_uid: int) -> list[str]:
+        """Add a container's tags, check the result, and return warnings. A Refusal releases the identity."""
         try:
             kernel_programs.check(entry, client_uid)
             warnings = self.sandboxes.complete(entry)
@@ -217,20 +209,16 @@ class Programs:
         else:
             entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
         entry.attached = client.busy = True
-        listener = entry.listener
         self._save(entry)
         try:
-            table = Table(self._run_dir.table)
-            try:
+            with closing(Table(self._run_dir.table)) as table:
                 if not users.publish_local(table, [entry.identity.uid]) and exchange.head_of(table).current:
                     changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks up the user's name
                 table.put_program(entry.number, entry.record())
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                 self.sandboxes.update_for(table, entry)
-            finally:
-                table.close()
             # No events are requested: EPOLLHUP is reported anyway, when the last process under the filter exits.
-            self._loop.watch(listener, 0, partial(self._on_listener, entry))
+            self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
         except OSError as error:
             log.error("program %d could not be registered: %s", entry.number, error)
             self._remove([entry])
@@ -244,7 +232,8 @@ class Programs:
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         shared = len(self._registry.sharing(entry.identity.vip)) > 1
         has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
-        self.starting.wait(entry.number, client, shared=shared, also=("compiler",) * has_hooks + ("tracer",) * traced)
+        helpers = ("compiler",) if has_hooks else ("tracer",) if traced else ()
+        self.starting.wait(entry.number, client, shared=shared, also=helpers)
         if has_hooks:
             self.kernel.when_compiled(partial(self.starting.on_attached, entry.number, "compiler"))
         self._attach_to_relay(entry)
@@ -259,8 +248,7 @@ class Programs:
 
     def _on_ready(self, client: ControlClient) -> None:
         self.launched += client.is_launcher
-        self._control.reply(client, {"ok": True})
-        self._control.drop(client)
+        self._control.finish(client, {"ok": True})
 
     def on_client_timeout(self, client: ControlClient) -> None:
         entry = client.entry
@@ -277,16 +265,16 @@ class Programs:
             if not client.entry.attached:
                 self._registry.release(client.entry.number)
                 self._loop.close_later(published_ports.release(client.entry, self._registry.entries.values()))
-                self._shutdown.end_if_lost()
+                self._shutdown.stop_if_run_dir_lost()
 
     # Attaching and removing
 
     def _attach_to_relay(self, entry: ProgramEntry) -> None:
         message = attach_messages.to_relay(entry, answer=self.starting.awaits_relay(entry.number))
-        self._children.send(self._relay, entry.number, message)
+        self._children.send(self._relay, message, entry.number)
 
     def _attach_to_worker(self, entry: ProgramEntry, *, again: bool) -> None:
-        self._children.send(self._workers[entry.worker], entry.number, attach_messages.to_worker(entry, again=again))
+        self._children.send(self._workers[entry.worker], attach_messages.to_worker(entry, again=again), entry.number)
 
     def _on_listener(self, entry: ProgramEntry, events: int) -> None:
         if events & (select.EPOLLHUP | select.EPOLLERR):
@@ -307,7 +295,7 @@ class Programs:
         for entry in ended:
             self._detach(entry)
         try:
-            if not self._shutdown.end_if_lost():
+            if not self._shutdown.stop_if_run_dir_lost():
                 self._delete_rows()
         finally:
             for entry in ended:
@@ -322,7 +310,7 @@ class Programs:
         self._loop.close_later(published_ports.release(entry, self._registry.entries.values()))
         for child in (self._relay, *self._workers):
             child.forget_program(entry.number)
-        self._children.send(self._relay, entry.number, messages.DetachDevice(entry.number))
+        self._children.send(self._relay, messages.DetachDevice(entry.number), entry.number)
         self._worker_fds.forget_program(entry.worker, entry.number)
         self._isolation.on_program_exit(entry)
         self.pool.on_program_exit(entry)
@@ -335,8 +323,7 @@ class Programs:
         """Delete the rows of exited programs. On a full disk, this is retried when the next program exits."""
         ended, self._undeleted = self._undeleted, []
         self._remove_sockets({entry.number for entry in ended})
-        table = Table(self._run_dir.table)
-        try:
+        with closing(Table(self._run_dir.table)) as table:
             for entry in ended:
                 try:
                     table.delete_program(entry.number)
@@ -347,8 +334,6 @@ class Programs:
                         "the rows of program %d, which has exited, cannot be removed yet: %s", entry.number, error
                     )
                     self._undeleted.append(entry)
-        finally:
-            table.close()
 
     def _remove_sockets(self, programs: set[int]) -> None:
         """Remove the socket files of these programs' listeners, in case their worker has died."""
@@ -358,10 +343,8 @@ class Programs:
             return  # the directory was removed
         for name in names:
             if program_of(int(name, 16)) in programs:  # the file's name is the instance's number
-                try:
+                with suppress(FileNotFoundError):  # the worker has removed it
                     os.unlink(f"{self._run_dir}/l/{name}")
-                except FileNotFoundError:
-                    pass  # the worker has removed it
 
     # Workers and the relay
 
@@ -400,10 +383,10 @@ class Programs:
             case messages.Attached(number):
                 self.starting.on_attached(number, "relay" if child is self._relay else "worker")
             case messages.Compiled(request):
-                self.kernel.compiled(request)
+                self.kernel.on_compiled(request)
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):
                 self._worker_fds.store(entry.worker, key, number, fds)
-            case messages.Forget(key) if child.control is not None:
+            case messages.Forget(key) if child.channel is not None:
                 # If the worker has died, its replacement finds the item, and waits for it to be closed.
                 self._worker_fds.forget(self._workers.index(child), key, child)
             case messages.Keep(fds=fds) | messages.Alarm(fds):

@@ -9,12 +9,14 @@ import signal
 import socket
 from collections import Counter, deque
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
+from appswitch.model.identity import Refusal
 from appswitch.switch.processes import Exit
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.control import CLIENT_TIMEOUT, ControlClient, ControlServer
@@ -35,7 +37,6 @@ class QueryProcesses:
 
     def __init__(self, control: ControlServer, view: Callable[[], View], forks: Forks) -> None:
         self._control, self._view, self._forks = control, view, forks
-        self._uid = os.geteuid()
         self._running: Counter[int] = Counter()
         self._queued: deque[tuple[ControlClient, ControlRequest, Answer]] = deque()
 
@@ -46,11 +47,10 @@ class QueryProcesses:
             self._queued.append((client, request, answer))
             return
         view, fd = replace(self._view(), caller_uid=client.uid), client.sock.fileno()
-        keep = [fd, *(entry.diags.queries for entry in view.entries)]
-        keep += [fd for entry in view.entries for fd in entry.fds.get("engine", ())]
         work = partial(_answer, fd, view, request, answer)
+        on_exit = partial(self._on_answered, client.uid)
         try:
-            self._forks.spawn("appswitch-ask", work, keep, signal.SIGTERM, partial(self._on_answered, client.uid))
+            self._forks.spawn("appswitch-ask", work, [fd, *view.fds], signal.SIGTERM, on_exit)
         except OSError as error:
             raise SwitchError(f"the switch cannot start a process for the answer ({error}): try again") from None
         self._control.drop(client)
@@ -60,7 +60,7 @@ class QueryProcesses:
         running = self._running
         if running.total() >= _MAX_QUERIES:
             return False
-        privileged = (0, self._uid)
+        privileged = (0, os.geteuid())
         others = sum(count for user, count in running.items() if user not in privileged)
         return uid in privileged or (others < _MAX_OF_OTHER_USERS and running[uid] < _MAX_PER_USER)
 
@@ -83,10 +83,8 @@ def _answer(fd: int, view: View, request: ControlRequest, answer: Answer) -> Non
     with socket.socket(fileno=fd) as sock:
         data = _reply(view, request, answer)
         sock.settimeout(CLIENT_TIMEOUT)
-        try:
+        with suppress(OSError):  # the client has disconnected, or does not read
             sock.sendall(data, socket.MSG_NOSIGNAL)
-        except OSError:
-            pass  # the client has disconnected, or does not read
 
 
 def _reply(view: View, request: ControlRequest, answer: Answer) -> bytes:
@@ -95,7 +93,7 @@ def _reply(view: View, request: ControlRequest, answer: Answer) -> bytes:
         if request.indented:
             return wire.encode_result(indented(result))
         return wire.encode({"ok": True, "result": result}, wire.REPLY_LIMIT)
-    except SwitchError as error:
+    except (SwitchError, Refusal) as error:
         return wire.encode({"ok": False, "error": str(error)})
     except wire.MalformedMessage as error:
         return wire.encode({"ok": False, "error": f"the response is too large: {error}"})

@@ -78,7 +78,7 @@ class Roles:
         router.run(channel, self._run_dir.path, Counters(f"{self._run_dir.stats}/router"))
 
     def _run_compiler(self, channel: socket.socket) -> NoReturn:
-        os.umask(0o022)
+        os.umask(0o022)  # as for the router
         from appswitch.kernel.compiler import Compiler  # imported late, because few programs need it
 
         os.umask(0o077)
@@ -86,7 +86,7 @@ class Roles:
         Compiler(channel, Table(self._run_dir.table), counters, str(self._settings.network)).run()
 
     def _run_gateway(self, channel: socket.socket) -> NoReturn:
-        os.umask(0o022)
+        os.umask(0o022)  # as for the router
         from appswitch.gateway import context, gateway  # imported late, because few hosts are gateways
 
         os.umask(0o077)

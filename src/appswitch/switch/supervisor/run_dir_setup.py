@@ -1,4 +1,4 @@
-"""Creates the files of the run directory, and protects it from removal."""
+"""Creates the files of the run directory, protects it from removal, and detects a removal nonetheless."""
 
 from __future__ import annotations
 
@@ -7,18 +7,20 @@ import logging
 import os
 import select
 from collections.abc import Callable
-from functools import partial
+from contextlib import suppress
 
 from appswitch.control import paths
+from appswitch.linux import libc
 from appswitch.model.identity import DOMAIN
 from appswitch.relay.resolver_file import ResolverFile
-from appswitch.switch.supervisor import run_dir_watch
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.table import store
 from appswitch.table.counters import Counters
 from appswitch.trap import loop as trap_loop
 
 log = logging.getLogger("appswitch.supervisor")
+
+_IN_DELETE, _IN_MOVED_FROM, _IN_DELETE_SELF, _IN_MOVE_SELF = 0x200, 0x40, 0x400, 0x800
 
 
 def create_files(context: SupervisorContext) -> None:
@@ -40,12 +42,35 @@ def write_pid(context: SupervisorContext) -> None:
     os.pwrite(lock, f"{os.getpid()}\n".encode(), 0)
 
 
-def protect(context: SupervisorContext, on_removal: Callable[[int, int], None]) -> None:
-    """Lock the directory, which cleaners of /tmp respect (tmpfiles.d(5)), and watch it for other removals."""
+def protect(context: SupervisorContext, on_lost: Callable[[], None]) -> None:
+    """Lock the directory, which cleaners of /tmp respect (tmpfiles.d(5)), and watch it with inotify(7).
+
+    `on_lost` is called if the control socket is removed anyway, after which no client can reach the switch.
+    """
+    run_dir = context.run_dir
     try:
-        fcntl.flock(os.open(context.run_dir.path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_EX | fcntl.LOCK_NB)
-        watch = run_dir_watch.watch(context.run_dir)
+        fcntl.flock(os.open(run_dir.path, os.O_RDONLY | os.O_CLOEXEC), fcntl.LOCK_EX | fcntl.LOCK_NB)
+        inotify = _watch_removals(run_dir.path)
     except OSError as error:
         log.warning("the run directory cannot be watched: %s", error)
         return
-    context.loop.watch(watch, select.EPOLLIN, partial(on_removal, watch))
+
+    def on_removal(_events: int) -> None:
+        with suppress(BlockingIOError):
+            while os.read(inotify, 4096):
+                pass
+        if not os.path.exists(run_dir.control):
+            on_lost()
+
+    context.loop.watch(inotify, select.EPOLLIN, on_removal)
+
+
+def _watch_removals(path: str) -> int:
+    fd = libc.call("inotify_init1", os.O_NONBLOCK | os.O_CLOEXEC)
+    mask = _IN_DELETE | _IN_MOVED_FROM | _IN_DELETE_SELF | _IN_MOVE_SELF
+    try:
+        libc.call("inotify_add_watch", fd, os.fsencode(path), mask)
+    except OSError:
+        os.close(fd)
+        raise
+    return fd

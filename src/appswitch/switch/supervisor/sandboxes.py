@@ -2,7 +2,8 @@
 
 When the engine connects or disconnects a network (an *attachment*), the record and the containers' tags follow. A
 sandbox's ID is its namespace cookie, and `fds["engine"]` is a socket in it. A *plain* container has no appswitch.*
-label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own.
+label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own. An *exec* is a
+program started inside a running container, and `entry.diags.queries` is a socket in a program's own namespace.
 """
 
 from __future__ import annotations
@@ -147,13 +148,16 @@ class SandboxTracker:
             self._update_container(table, entry, attachments, gateway)
         table.sandboxes.put(id_, _record(id_, members))
         if removed := old_addresses - {each.address for each in attachments}:
-            self._context.loop.call_later(0, partial(self._cut, id_, removed))  # no fork while the table is open
+            self._context.loop.call_later(
+                0, partial(self._close_lost_connections, id_, removed)
+            )  # no fork while the table is open
 
-    def _cut(self, id_: int, removed: set[str]) -> None:
+    def _close_lost_connections(self, id_: int, removed: set[str]) -> None:
         """Close, in a forked process, the connections that the sandbox has lost with these addresses."""
         if not (members := self._members(id_)):
             return
-        work = partial(disconnect.cut, View(self._context.run_dir, 0, [], 0, 0, members), set(map(pack, removed)))
+        view = View(self._context.run_dir, started=0, processes=[], restarts=0, workers=0, entries=members)
+        work = partial(disconnect.close_lost_connections, view, set(map(pack, removed)))
         try:
             self._context.forks.spawn("appswitch-cut", work, [entry.diags.queries for entry in members])
         except OSError as error:
@@ -179,7 +183,7 @@ class SandboxTracker:
                 log.warning("%s: %s", entry.identity.label, _does_not_fit(key))
             table.put_program(entry.number, replace(entry, identity=replace(entry.identity, tags=tags)).record())
             entry.container = container
-            self._tagging.apply(entry, tags)
+            self._tagging.notify_children(entry, tags)
         elif container != before:
             entry.container = container
             self._save(entry)

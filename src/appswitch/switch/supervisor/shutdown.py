@@ -12,7 +12,8 @@ import lmdb
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import StopSwitch
 from appswitch.linux.timers import Timer
-from appswitch.switch.supervisor import orphans, run_dir_watch
+from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY
+from appswitch.switch.supervisor.children import KILL_TIMEOUT
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.records import STANDBY
@@ -30,7 +31,6 @@ class Shutdown:
     def __init__(self, context: SupervisorContext) -> None:
         self._run_dir, self._registry, self._control = context.run_dir, context.registry, context.control
         self._keeper, self._children = context.keeper, context.children
-        self._uid = os.geteuid()
         self.in_progress = False
         #: True if another version is taking over.
         self.is_upgrade = False
@@ -38,7 +38,7 @@ class Shutdown:
         self._kill_timer = Timer(context.loop, self._kill_remaining)
         #: These clients learn from the end of their connection that the switch has stopped.
         self._waiting: list[ControlClient] = []
-        self._lost = False
+        self._run_dir_lost = False
 
     @property
     def may_exit(self) -> bool:
@@ -50,17 +50,17 @@ class Shutdown:
         keeper_is_done = has_successor if self.is_upgrade else not self._keeper.is_starting
         return self.in_progress and not self._children.alive() and keeper_is_done
 
-    def on_removal(self, fd: int, _: int) -> None:
-        if not self._lost and not self.in_progress and run_dir_watch.lost(fd, self._run_dir):
+    def on_run_dir_lost(self) -> None:
+        if not self._run_dir_lost and not self.in_progress:
             log.error("%s was removed: the switch will stop when its last program exits", self._run_dir.control)
-            self._lost = True
-            self.end_if_lost()
+            self._run_dir_lost = True
+            self.stop_if_run_dir_lost()
 
-    def end_if_lost(self) -> bool:
+    def stop_if_run_dir_lost(self) -> bool:
         """Return whether the run directory is lost. If so, stop the switch once no program is left."""
-        if self._lost and not self._registry.entries:
+        if self._run_dir_lost and not self._registry.entries:
             self.begin("its run directory is gone")
-        return self._lost
+        return self._run_dir_lost
 
     def _kill_remaining(self) -> None:
         for child in self._children.alive():
@@ -69,7 +69,7 @@ class Shutdown:
                 continue
             log.error("%s did not exit, and was killed", child.role)
             child.kill()
-            self._kill_timer.start(orphans.KILL_TIMEOUT)
+            self._kill_timer.start(KILL_TIMEOUT)
 
     def abandon(self) -> None:
         """Release the clients' sockets without closing them, in a forked process."""
@@ -80,7 +80,7 @@ class Shutdown:
         """Stop all children and exit, so that the upgraded keeper starts its own. `client` is notified by EOF."""
         self._waiting.append(client)
         self.in_progress = self.is_upgrade = True
-        self._keeper.put("way", {})  # this key tells the keeper that our exit is an upgrade, not a crash
+        self._keeper.put(UPGRADING_KEY, {})  # so that the keeper does not take our exit for a crash
         self._keeper_synced = False
         self._keeper.sync(partial(setattr, self, "_keeper_synced", True))
         self._children.signal_all()
@@ -106,9 +106,9 @@ class Shutdown:
 
     def check_owner(self, client: ControlClient, action: str) -> None:
         """Raises SwitchError unless the client is the switch's owner or root."""
-        if client.uid not in (0, self._uid):
+        if not client.is_owner_or_root:
             raise SwitchError(
-                f"the switch in {self._run_dir} is user {self._uid}'s: only that user and root can {action}"
+                f"the switch in {self._run_dir} is user {os.geteuid()}'s: only that user and root can {action}"
             )
 
     def begin(self, reason: str) -> None:
@@ -116,9 +116,9 @@ class Shutdown:
             return
         log.info("going down: %s", reason)
         self.in_progress = True
-        self._keeper.put("end", {})  # if we crash now, this key makes the next supervisor finish the shutdown
+        self._keeper.put(STOPPING_KEY, {})  # if we crash now, the next supervisor finishes the shutdown
         self._control.close("the switch is going down: start it again with `appswitch up`")
-        if self._registry.attached() and not self._lost:
+        if self._registry.attached() and not self._run_dir_lost:
             with suppress(OSError, lmdb.Error), closing(Table(self._run_dir.table)) as table:
                 table.records.put(STANDBY, "", True)  # tell other hosts that the next switch will adopt the programs
         self._children.dismiss_all()

@@ -1,4 +1,4 @@
-"""Decides which processes of a stopping program get SIGTERM next. Pure.
+"""Decides which processes of a stopping program get SIGTERM next. This module does no I/O.
 
 The signal moves down the process tree only where no parent handles it. Signalling all at once would break a graceful
 shutdown: PostgreSQL's first process waits for open sessions, but a backend that gets SIGTERM aborts its session.

@@ -61,15 +61,16 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
                 expired = now >= (mark.until or 0)
                 if expired or (idle and entry.number not in reachable):
                     new_mark = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
-                elif idle:
+                elif idle:  # but a real port still accepts: only make it refuse
                     new_mark = mark
                     busy.add(entry.number)  # wait for two more polls after its worker has acted
                 else:
                     continue
-                if (new_mark := new_mark._replace(refusing=True)) != mark and pending(table, entry) == mark:
+                new_mark = new_mark._replace(refusing=True)
+                if new_mark != mark and pending(table, entry) == mark:  # unless a command has changed it meanwhile
                     table.marks.put([entry.number], DRAIN, new_mark)
                 if entry.number in reachable and (idle or not mark.refusing):
-                    changes.wake(table.directory, DRAIN)
+                    changes.wake(table.directory, DRAIN)  # its worker then makes the real ports refuse
             busy_before = busy
             overdue = all(mark.overdue_at is not None and now > mark.overdue_at for mark in marks)
             cpu_used = time.process_time() - cpu_before

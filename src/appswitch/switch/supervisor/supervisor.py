@@ -22,16 +22,12 @@ from appswitch.channel.codec import Message
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.fd_store import FdStore, ProcessLink
+from appswitch.switch.fd_store import UPGRADING_KEY, FdStore, ProcessLink
 from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
-from appswitch.switch.supervisor import (
-    adoption,
-    control,
-    run_dir_setup,
-)
+from appswitch.switch.supervisor import adoption, control, run_dir_setup
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.children import Children
@@ -46,7 +42,6 @@ from appswitch.switch.supervisor.host_files_watch import HostFiles
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.keeper_link import KeeperLink
 from appswitch.switch.supervisor.node_agent import NodeAgent
-from appswitch.switch.supervisor.orphans import await_orphans
 from appswitch.switch.supervisor.policy import PolicyUpdates
 from appswitch.switch.supervisor.programs import Programs
 from appswitch.switch.supervisor.roles import Roles
@@ -94,15 +89,14 @@ class Supervisor:
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        membership_path = settings.membership_path or f"{settings.run_dir}.cluster"
-        self._cluster = Cluster(context, membership_path)
-        self._policy = PolicyUpdates(context, self._cluster, self._view, membership_path)
+        self._cluster = Cluster(context, settings.membership_path or f"{settings.run_dir}.cluster")
+        self._policy = PolicyUpdates(context, self._cluster, self._view)
         self._gateway = GatewayLink(context)
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
         self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
-        self._watchdog = Watchdog(loop, self._children, self._pending_path, self._programs.on_stall)
+        self._watchdog = Watchdog(context, self._programs.on_stall)
         self._draining = Draining(context, self._view, self._cluster.save_host_state)
         self._handlers = handler_table(
             context,
@@ -114,7 +108,6 @@ class Supervisor:
             policy=self._policy,
             programs=self._programs,
             shutdown=self._shutdown,
-            membership_path=membership_path,
         )
         #: A signal makes the first socket readable.
         self._signal_pair = socket.socketpair(type=socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
@@ -128,7 +121,7 @@ class Supervisor:
             Component(create=partial(self._api.bind_metrics, settings.metrics)),
             Component(create=partial(run_dir_setup.create_files, context)),
             Component(start=partial(run_dir_setup.write_pid, context)),
-            Component(start=partial(self._children.open, context.run_dir.pids)),
+            Component(start=partial(self._children.pid_ring.open, context.run_dir.pids)),
             Component(resume=self._count_restart),
             Component(resume=programs.resume),
             Component(resume=self._isolation.resume),
@@ -147,11 +140,11 @@ class Supervisor:
             Component(resume=self._node_agent.resume),
             Component(create=self._adopt_programs, resume=programs.sync_table),
             Component(start=programs.kernel.start_if_wanted),
-            Component(start=partial(self._gateway.start, has_roles=settings.gateway.wanted)),
+            Component(start=partial(self._gateway.start, is_gateway_host=settings.gateway.wanted)),
             Component(start=self._draining.start_stopping),
             Component(start=self._api.open),
-            Component(start=partial(run_dir_setup.protect, context, self._shutdown.on_removal)),
-            Component(start=HostFiles(context.run_dir, context.registry, context.loop, context.forks).open),
+            Component(start=partial(run_dir_setup.protect, context, self._shutdown.on_run_dir_lost)),
+            Component(start=HostFiles(context).open),
         ]
 
     def open(self) -> None:
@@ -188,13 +181,13 @@ class Supervisor:
         self._context.loop.watch(self._signal_pair[0].fileno(), select.EPOLLIN, self._on_signal)
 
     def _count_restart(self) -> None:
-        if "way" in self._keeper.stored:  # this key marks an upgrade, which is not a crash
-            self._keeper.drop("way")
+        if UPGRADING_KEY in self._keeper.stored:  # an upgrade is not a crash
+            self._keeper.drop(UPGRADING_KEY)
         else:
             self._keeper.count_restart()
 
     def _await_orphans(self) -> None:
-        await_orphans(self._keeper, self._roles.workers, self._programs.on_message)
+        self._children.await_orphans(self._roles.workers, self._programs.on_message)
 
     def _join_cluster(self) -> None:
         """Run the loop until the configured cluster is joined. Raises SwitchError if that fails."""
@@ -293,13 +286,13 @@ class Supervisor:
             case _ if child is self._roles.router:
                 self._cluster.on_router_message(message)
             case messages.Tagged(request):
-                self._programs.tagging.confirmed(request)
+                self._programs.tagging.on_confirmed(request)
             case messages.NodeApplied():
                 self._cluster.on_node_applied(child)
             case messages.Alarm([alarm]) if self._isolation.is_shared(child):
                 self._watchdog.watch(child, alarm)
             case messages.Renew():
-                self._children.renew(child)
+                self._children.recycle(child)
             case messages.Idle():
                 self._programs.pool.retire(child)
             case messages.Keep() | messages.Forget() if child is self._roles.gateway:
@@ -325,10 +318,7 @@ class Supervisor:
         """Add a worker and notify the others, because programs pass sockets to each other."""
         self._roles.add_worker()
         for child in self._roles.workers:
-            self._children.send(child, 0, messages.SetWorkerCount(len(self._roles.workers)))
-
-    def _pending_path(self, child: Child) -> str:
-        return self._roles.worker_settings(self._roles.workers.index(child)).pending
+            self._children.send(child, messages.SetWorkerCount(len(self._roles.workers)))
 
     def _detach_after_fork(self) -> None:
         """In a forked process, keep these objects from closing descriptors whose numbers will be reused."""

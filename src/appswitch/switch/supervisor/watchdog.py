@@ -15,9 +15,8 @@ from functools import partial
 
 from appswitch.linux import procfs, timerfd
 from appswitch.linux.arch import NUMBERS
-from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.children import Children
+from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.trap import waiting_calls
 
 log = logging.getLogger("appswitch.supervisor")
@@ -29,19 +28,13 @@ _KILL_TIMEOUT = 0.5
 _IDLE_CALLS = {NUMBERS[name] for name in ("epoll_wait", "epoll_pwait") if name in NUMBERS}
 _MEMORY_CALLS = {NUMBERS[name] for name in ("process_vm_readv", "process_vm_writev") if name in NUMBERS}
 
-OnStall = Callable[[Child, int, str], None]
-
 
 class Watchdog:
-    """`pending` returns the path of the file that lists a worker's unanswered calls (trap/waiting_calls.py).
+    """`on_stall` receives the worker that was killed, the program that stalled it (0 if unknown), and the cause."""
 
-    `on_stall` receives the worker that was killed, the program that stalled it (0 if unknown), and the cause.
-    """
-
-    def __init__(
-        self, loop: SupervisorLoop, children: Children, pending: Callable[[Child], str], on_stall: OnStall
-    ) -> None:
-        self._loop, self._children, self._pending, self._on_stall = loop, children, pending, on_stall
+    def __init__(self, context: SupervisorContext, on_stall: Callable[[Child, int, str], None]) -> None:
+        self._loop, self._children, self._roles = context.loop, context.children, context.roles
+        self._on_stall = on_stall
         self._alarms: dict[Child, int] = {}
         self._blocked: dict[Child, procfs.BlockedSyscall] = {}
 
@@ -81,10 +74,10 @@ class Watchdog:
 
     def _find_culprit(self, child: Child, blocked_in: procfs.BlockedSyscall) -> tuple[int, str]:
         """Return the program that blocks the worker (0 if unknown), and the cause."""
+        path = self._roles.worker_settings(self._roles.workers.index(child)).pending  # lists its unanswered calls
         try:
-            if blocked_in.call in _MEMORY_CALLS:
-                unanswered = waiting_calls.unanswered(self._pending(child))
-                return unanswered.get(blocked_in.arguments[0], 0), "reading its memory blocks"
-            return waiting_calls.current_program(self._pending(child)), "its sockets or epolls block"
+            if blocked_in.call in _MEMORY_CALLS:  # their first argument is the program's thread
+                return waiting_calls.unanswered(path).get(blocked_in.arguments[0], 0), "reading its memory blocks"
+            return waiting_calls.current_program(path), "its sockets or epolls block"
         except OSError as error:
             return 0, os.strerror(error.errno or 0)

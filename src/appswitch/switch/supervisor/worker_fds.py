@@ -8,18 +8,16 @@ from functools import partial
 
 from appswitch.channel import messages
 from appswitch.switch.fd_store import with_prefix
-from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.supervisor.child import Child
-from appswitch.switch.supervisor.children import Children
-from appswitch.switch.supervisor.forks import Forks
-from appswitch.switch.supervisor.keeper_link import KeeperLink
+from appswitch.switch.supervisor.context import SupervisorContext
 
 
 class WorkerFds:
     """Stores descriptors by worker index and key. The keeper process has copies, for the next supervisor."""
 
-    def __init__(self, loop: SupervisorLoop, forks: Forks, keeper: KeeperLink, children: Children) -> None:
-        self._loop, self._forks, self._keeper, self._children = loop, forks, keeper, children
+    def __init__(self, context: SupervisorContext) -> None:
+        self._loop, self._forks = context.loop, context.forks
+        self._keeper, self._children = context.keeper, context.children
         #: Maps a worker and a key to the program's number and the descriptors.
         self._items: defaultdict[int, dict[str, tuple[int, list[int]]]] = defaultdict(dict)
 
@@ -30,9 +28,9 @@ class WorkerFds:
 
     def store(self, worker: int, key: str, number: int, fds: list[int]) -> None:
         """Store descriptors of a program, replacing any under the same key."""
-        _, former = self._items[worker].pop(key, (0, []))
+        _, replaced = self._items[worker].pop(key, (0, []))
         self._put(worker, key, number, fds)
-        self._loop.close_later(former)
+        self._loop.close_later(replaced)
 
     def forget(self, worker: int, key: str, child: Child) -> None:
         """Close an item's descriptors, and notify `child` when all copies are closed."""
@@ -43,7 +41,7 @@ class WorkerFds:
         _, fds = self._items[worker].pop(key, (0, []))
         for fd in fds:
             os.close(fd)  # at once, because the event loop does not watch it
-        self._forks.after_children_closed(lambda: self._children.send(child, 0, messages.Forgotten(key)))
+        self._forks.after_children_closed(lambda: self._children.send(child, messages.Forgotten(key)))
 
     def forget_program(self, worker: int, number: int) -> None:
         for _, fds in self._take(worker, number).values():
@@ -58,7 +56,7 @@ class WorkerFds:
         """Send a new worker its predecessor's items: all of them, or `only` those of one program."""
         for key, (number, fds) in self._items[worker].items():
             if only in (None, number):
-                self._children.send(child, number, messages.Keep(key, fds, number))
+                self._children.send(child, messages.Keep(key, fds, number), number)
 
     def _put(self, worker: int, key: str, number: int, fds: list[int]) -> None:
         self._items[worker][key] = (number, fds)

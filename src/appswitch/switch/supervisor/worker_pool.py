@@ -5,7 +5,7 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Iterable
+from collections import deque
 
 from appswitch.model import placement
 from appswitch.model.address import unpack
@@ -15,9 +15,35 @@ from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
-from appswitch.switch.supervisor.worker_load import WorkerLoad
+from appswitch.table import counters
 
 log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds for which a sample of a worker's load counts.
+_LOAD_WINDOW = 2.0
+#: A rate is measured over at least this many seconds, so that a short burst does not count as load.
+_MIN_LOAD_INTERVAL = 0.02
+
+
+class WorkerLoad:
+    """Measures a worker's calls per second from its counters. It is sampled when programs start, not by a timer."""
+
+    def __init__(self, counters_path: str) -> None:
+        self._counters_path = counters_path
+        self.samples: deque[tuple[float, int]] = deque()
+
+    def sample(self) -> float:
+        """Take a sample, and return the calls per second since the oldest sample in the window."""
+        now = time.monotonic()
+        try:
+            calls = counters.read(self._counters_path)["traps"]
+        except OSError:  # no descriptor is left, or the run directory is gone
+            return 0.0
+        self.samples.append((now, calls))
+        while self.samples[0][0] < now - _LOAD_WINDOW:
+            self.samples.popleft()
+        since, before = self.samples[0]
+        return (calls - before) / max(now - since, _MIN_LOAD_INTERVAL)
 
 
 class WorkerPool:
@@ -57,20 +83,20 @@ class WorkerPool:
 
     def on_program_exit(self, entry: ProgramEntry) -> None:
         if entry.worker < len(self._loads):
-            self._loads[entry.worker].reset()
+            self._loads[entry.worker].samples.clear()  # this program may have made those calls
 
     def assign(self, entry: ProgramEntry) -> int:
         """Choose the worker for a new program, and start it if necessary."""
-        candidates = self._candidates(entry, self._registry.attached())
+        candidates = self._candidates(entry)
         running = {index: candidate for index, candidate in candidates.items() if self._workers[index].serving}
         startable = {
             index: candidate
             for index, candidate in candidates.items()
             if index >= self._permanent and not candidate.residents and not self._workers[index].alive
         }
-        if running and not all(candidate.residents for candidate in running.values()):
-            startable = {}
-        index = placement.choose(running | startable or candidates)
+        if any(not candidate.residents for candidate in running.values()):
+            startable = {}  # a running worker without programs is as good as a new one
+        index = placement.choose((running | startable) or candidates)
         if index in startable:
             self._children.start(self._workers[index])
             if running and not self._workers[index].alive:  # the fork failed
@@ -86,17 +112,14 @@ class WorkerPool:
             entry.worker = placement.choose({index: Candidate(each) for index, each in residents.items()})
             residents[entry.worker].append(Resident(ordered[-1].since - entry.since, entry.number in listening))
 
-    def _candidates(self, new: ProgramEntry, entries: Iterable[ProgramEntry]) -> dict[int, Candidate]:
+    def _candidates(self, new: ProgramEntry) -> dict[int, Candidate]:
         """Describe each shared worker by its load and its programs (`residents`), and whether they talk to `new`."""
         if len(self._loads) == 1:
             return {0: Candidate()}
-        now, listening, called = (
-            time.time(),
-            self._listening(),
-            _names_called(new) | placement.mentioned_names(new.argv),
-        )
+        now, listening = time.time(), self._listening()
+        called = _names_called(new) | placement.mentioned_names(new.argv)
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
-        for entry in entries:
+        for entry in self._registry.attached():
             if entry.worker in residents:
                 is_called = entry.identity.name in called or unpack(entry.identity.vip) in called
                 peer = is_called or new.identity.name in _names_called(entry)
