@@ -146,7 +146,9 @@ class PeerResolver:
             return bool(self._local_peers(end, vip))
         return self._programs[host] is not None and bool(self._remote_peers(host, end))
 
-    def _on_host(self, host: str, end: End, vip: bytes, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
+    def _on_host(
+        self, host: str, end: End, vip: bytes, real_peer: Address | None, thorough: bool
+    ) -> list[PeerCandidate]:
         """Return the programs on `host` that may be the peer at the virtual IP `vip`."""
         programs = self._programs[host]
         if programs is None:

@@ -5,8 +5,6 @@ The switch replaces a program's TCP listener with a Unix socket, so host tools s
 
 from __future__ import annotations
 
-from typing import Any
-
 from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import procfs, program_processes, sock_diag
 from appswitch.model.address import unpack

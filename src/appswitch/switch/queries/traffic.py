@@ -15,9 +15,8 @@ from typing import Any
 from appswitch.control.requests import GetTraffic
 from appswitch.linux import clock
 from appswitch.model import app_tags
-from appswitch.model.address import pack, unpack
+from appswitch.model.address import unpack
 from appswitch.model.flow import DENIED, PASSED, Flow
-from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.traffic import TrafficLoad
 from appswitch.switch.queries.connections import connections_with_peer_parts, virtual_endpoint
 from appswitch.switch.queries.fan_out import gather

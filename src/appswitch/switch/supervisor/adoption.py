@@ -23,7 +23,7 @@ from appswitch.linux import namespace
 from appswitch.model.identity import Refusal
 from appswitch.switch import published_ports, unserved_programs
 from appswitch.switch.fd_store import descriptors, with_prefix
-from appswitch.switch.registry import ProgramEntry, entries_of
+from appswitch.switch.registry import entries_of
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import StandbyDirectory

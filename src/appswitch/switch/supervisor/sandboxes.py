@@ -148,9 +148,8 @@ class SandboxTracker:
             self._update_container(table, entry, attachments, gateway)
         table.sandboxes.put(id_, _record(id_, members))
         if removed := old_addresses - {each.address for each in attachments}:
-            self._context.loop.call_later(
-                0, partial(self._close_lost_connections, id_, removed)
-            )  # no fork while the table is open
+            # Deferred, because this process must not fork while the table is open.
+            self._context.loop.call_later(0, partial(self._close_lost_connections, id_, removed))
 
     def _close_lost_connections(self, id_: int, removed: set[str]) -> None:
         """Close, in a forked process, the connections that the sandbox has lost with these addresses."""
