@@ -39,7 +39,7 @@ from appswitch.model.address import pack
 from appswitch.model.policy.document import reader, review
 from appswitch.model.service import Service
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Rewrite
+from appswitch.relay.packets import FourTuple
 from appswitch.relay.readdress import parse_icmp_error, rewrite
 from appswitch.table.counters import DESCRIPTIONS
 
@@ -383,7 +383,7 @@ def relay_packet(data: bytes) -> None:
     for reason in packets.Reason:
         packets.unreachable(packet, reason)
     parse_icmp_error(packet)
-    changed = rewrite(packet, Rewrite(bytes(size), 1, b"\1" * size, 2))
+    changed = rewrite(packet, FourTuple(bytes(size), 1, b"\1" * size, 2))
     assert len(changed) == len(packet.raw)
     assert packets.parse(changed) is not None
 

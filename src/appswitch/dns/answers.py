@@ -1,4 +1,4 @@
-"""Decides how to handle a program's DNS query: answer it from the service table, forward it, or drop it. Pure.
+"""Decides how to handle a program's DNS query: answer it from the service table, forward it, or drop it.
 
 A name in the table is answered here, both bare (`web`) and under the domain (`web.appswitch`), as are the SRV names
 below it (`_80._tcp.web`, `_http._tcp.web`). So are, whether known or not, all names under the domain, `localhost` (RFC
@@ -18,9 +18,10 @@ from functools import lru_cache
 from itertools import chain
 from typing import Any, Protocol
 
-from appswitch.dns import message as m
+from appswitch.dns import message as dns
 from appswitch.dns import ports
 
+_PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
 TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long
 BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
@@ -111,19 +112,19 @@ def decide(
 
     Raises only what `directory` raises, and ValueError if that returns an invalid address.
     """
-    if len(query) < m.HEADER.size:
+    if len(query) < dns.HEADER.size:
         return Ignore("shorter than a DNS header")
-    _, flags, *_ = m.HEADER.unpack_from(query)
-    if flags & m.QR:
+    _, flags, *_ = dns.HEADER.unpack_from(query)
+    if flags & dns.QR:
         return Ignore("a response, not a query")
-    if m.opcode(flags) != 0:
-        return Reply(m.error(query, m.NOTIMP))
+    if dns.opcode(flags) != 0:
+        return Reply(dns.error(query, dns.NOTIMP))
     try:
-        parsed = m.parse_query(query)
-    except m.MalformedDns:
-        return Reply(m.error(query, m.FORMERR))
+        parsed = dns.parse_query(query)
+    except dns.MalformedDns:
+        return Reply(dns.error(query, dns.FORMERR))
     if parsed.edns is not None and parsed.edns.version != 0:
-        answer: _LocalAnswer | None = _LocalAnswer(BADVERS, ())
+        answer: _LocalAnswer | None = _LocalAnswer(BADVERS)
     else:
         answer = _look_up(parsed, directory, domain, _network(virtual_range))
     if answer is None:
@@ -133,12 +134,12 @@ def decide(
 
 @dataclass(frozen=True, slots=True)
 class _LocalAnswer:
-    """`records` are (type, value), `zone` gives an empty answer's SOA, and `additional` has an SRV target's IPs."""
+    """An answer before it is encoded. Each record is a type and a value."""
 
     rcode: int
-    records: Sequence[tuple[int, Any]]
-    zone: Labels | None = None
-    additional: Sequence[tuple[int, str]] = ()
+    records: Sequence[tuple[int, Any]] = ()
+    zone: Labels | None = None  # for which the answer is authoritative; an empty answer has its SOA
+    additional: Sequence[tuple[int, str]] = ()  # the addresses of an SRV record's target
 
 
 @lru_cache(maxsize=8)
@@ -154,11 +155,11 @@ def _dotted_name(labels: Sequence[bytes]) -> str | None:
     return joined.decode("ascii")
 
 
-def _look_up(query: m.Query, directory: NameDirectory, domain: str, virtual: Network) -> _LocalAnswer | None:
+def _look_up(query: dns.Query, directory: NameDirectory, domain: str, virtual: Network) -> _LocalAnswer | None:
     """Return the local answer to a well-formed query, or None if it must be forwarded."""
-    if query.qtype in (m.AXFR, m.IXFR):
-        return _LocalAnswer(m.REFUSED, ())  # a zone transfer takes many messages, so it cannot be forwarded either
-    if query.qclass not in (m.IN, m.ANY) or not query.labels:
+    if query.qtype in (dns.AXFR, dns.IXFR):
+        return _LocalAnswer(dns.REFUSED)  # a zone transfer takes many messages, so it cannot be forwarded either
+    if query.qclass not in (dns.IN, dns.ANY) or not query.labels:
         return None
     labels = query.labels
     if labels[-1].lower() == b"localhost":
@@ -171,78 +172,67 @@ def _look_up(query: m.Query, directory: NameDirectory, domain: str, virtual: Net
         zone = labels[-len(suffix) :]
         if len(labels) == len(suffix):
             return _existing_name(query, (), zone)
-        return _look_up_name(query, labels[: -len(suffix)], directory, domain, zone) or _LocalAnswer(
-            m.NXDOMAIN, (), zone
-        )
+        answer = _look_up_name(query, labels[: -len(suffix)], directory, domain, zone)
+        return answer or _LocalAnswer(dns.NXDOMAIN, (), zone)
     # A bare name is its own zone, so a negative answer about it says nothing about other names.
     return _look_up_name(query, labels, directory, domain, None)
 
 
 def _look_up_name(
-    query: m.Query, labels: Labels, directory: NameDirectory, domain: str, zone: Labels | None
+    query: dns.Query, labels: Labels, directory: NameDirectory, domain: str, zone: Labels | None
 ) -> _LocalAnswer | None:
     """Return the answer for a name without our domain, or None if it is unknown. `zone` is None for a bare name."""
     name = _dotted_name(labels)
     if name is None:
         return None
-    addresses_of_name = directory.addresses(name)
-    if addresses_of_name is not None:
-        return _existing_name(query, _addresses(addresses_of_name), zone or labels)
-    protocol_index = next(
-        (index for index in (0, 1) if index < len(labels) - 1 and labels[index].lower() in _PROTOCOLS), None
-    )
-    if protocol_index is not None:
-        owner = labels[protocol_index + 1 :]
-        addresses_of_name = directory.addresses(name.split(".", protocol_index + 1)[-1])
-        if addresses_of_name is not None:
-            return _look_up_service(
-                query, labels[: protocol_index + 1], owner, addresses_of_name, directory, domain, zone or owner
-            )
-    base = name if protocol_index is None else name.split(".", protocol_index + 1)[-1]
+    if (addresses := directory.addresses(name)) is not None:
+        return _existing_name(query, _addresses(addresses), zone or labels)
+    # An SRV name begins with one or two labels, `_tcp` or `_http._tcp`, before the program's name.
+    prefix_size = next((size for size in (1, 2) if size < len(labels) and labels[size - 1].lower() in _PROTOCOLS), 0)
+    base = name.split(".", prefix_size)[-1]
+    if prefix_size and (addresses := directory.addresses(base)) is not None:
+        prefix, owner = labels[:prefix_size], labels[prefix_size:]
+        return _look_up_service(query, prefix, base, addresses, directory, domain, zone or owner)
     if isinstance(directory, WithAliases) and base in directory.links:
-        return _LocalAnswer(m.NXDOMAIN, (), zone or labels)  # upstream may have an unrelated such name
+        return _LocalAnswer(dns.NXDOMAIN, (), zone or labels)  # upstream may have an unrelated such name
     # A name that is only a parent of others, as `prod` is of `db.prod`, is unknown too. It does exist (RFC 8020, 2),
     # but musl ends its search at a name without data, and would miss the host's `prod`. An intermediate resolver that
     # concludes that `db.prod` is missing as well does so only for TTL seconds.
     return None
 
 
-_PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
-
-
 def _look_up_service(
-    query: m.Query,
-    service: Labels,
-    owner: Labels,
+    query: dns.Query,
+    prefix: Labels,
+    name: str,
     addresses: list[str],
     directory: NameDirectory,
     domain: str,
     zone: Labels,
 ) -> _LocalAnswer:
-    """Answer for `service` below a known name (RFC 2782): `_tcp` alone, or preceded by a port or a service name."""
-    if len(service) == 1:
+    """Answer for `prefix` before a known name (RFC 2782): `_tcp` alone, or preceded by a port or a service name."""
+    if len(prefix) == 1:
         return _existing_name(query, (), zone)
-    name = b".".join(owner).decode("ascii").lower()
-    protocol = _PROTOCOLS[service[1].lower()]
-    port = ports.port_of(service[0].decode("ascii").lower())
+    service, protocol = prefix[0].decode("ascii").lower(), _PROTOCOLS[prefix[1].lower()]
+    port = ports.port_of(service)
     if port is None or not directory.serves(name, protocol, port):
-        return _LocalAnswer(m.NXDOMAIN, (), zone)
-    answer = _existing_name(query, [(m.SRV, (port, *_qualified([name], domain)))], zone)
+        return _LocalAnswer(dns.NXDOMAIN, (), zone)
+    answer = _existing_name(query, [(dns.SRV, (port, *_qualified([name], domain)))], zone)
     return replace(answer, additional=_addresses(addresses)) if answer.records else answer
 
 
 def _addresses(texts: Sequence[str]) -> list[tuple[int, Any]]:
-    return [(m.AAAA if ":" in text else m.A, text) for text in texts]
+    return [(dns.AAAA if ":" in text else dns.A, text) for text in texts]
 
 
-def _existing_name(query: m.Query, records: Sequence[tuple[int, Any]], zone: Labels) -> _LocalAnswer:
+def _existing_name(query: dns.Query, records: Sequence[tuple[int, Any]], zone: Labels) -> _LocalAnswer:
     """Return the answer for a name that exists and has these records."""
-    if len(query.labels) == len(zone) and (query.qtype != m.ANY or not records):
-        records = [*records, (m.SOA, None), (m.NS, None)]  # as RFC 6303, 3 specifies for locally served zones
-    return _LocalAnswer(m.NOERROR, [r for r in records if query.qtype in (r[0], m.ANY)], zone)
+    if len(query.labels) == len(zone) and (query.qtype != dns.ANY or not records):
+        records = [*records, (dns.SOA, None), (dns.NS, None)]  # as RFC 6303, 3 specifies for locally served zones
+    return _LocalAnswer(dns.NOERROR, [r for r in records if query.qtype in (r[0], dns.ANY)], zone)
 
 
-def _look_up_reverse(query: m.Query, directory: NameDirectory, domain: str, virtual: Network) -> _LocalAnswer | None:
+def _look_up_reverse(query: dns.Query, directory: NameDirectory, domain: str, virtual: Network) -> _LocalAnswer | None:
     address = _reverse_address(query.labels)
     names: list[str] = []
     if address is not None:
@@ -252,18 +242,17 @@ def _look_up_reverse(query: m.Query, directory: NameDirectory, domain: str, virt
         return None
     zone = query.labels if depth is None else query.labels[-depth:]
     # A partial address is a parent of complete ones, and therefore exists.
-    is_partial = len(query.labels) < (6 if virtual.version == 4 else 34) and _are_address_labels(
-        query.labels[:-2], virtual.version
-    )
+    is_short = len(query.labels) < (6 if virtual.version == 4 else 34)  # 4 octets or 32 nibbles, and two more labels
+    is_partial = is_short and _are_address_labels(query.labels[:-2], virtual.version)
     if not names and not is_partial:
-        return _LocalAnswer(m.NXDOMAIN, (), zone)
-    return _existing_name(query, [(m.PTR, name) for name in names], zone)
+        return _LocalAnswer(dns.NXDOMAIN, (), zone)
+    return _existing_name(query, [(dns.PTR, name) for name in names], zone)
 
 
 def _reverse_zone_depth(labels: Labels, virtual: Network) -> int | None:
     """Return the number of labels in the virtual range's reverse zone that contains this name, or None if none does.
 
-    A zone is cut at the first label boundary below which all addresses are inside the range.
+    A zone begins at the first label boundary below which all addresses are inside the range.
     """
     v4 = virtual.version == 4
     bits = 8 if v4 else 4
@@ -271,11 +260,11 @@ def _reverse_zone_depth(labels: Labels, virtual: Network) -> int | None:
     depth = steps + 2
     if [label.lower() for label in labels[-2:]] != [b"in-addr" if v4 else b"ip6", b"arpa"] or len(labels) < depth:
         return None
-    cut = labels[-depth:-2]
-    if not _are_address_labels(cut, virtual.version):
+    prefix = labels[-depth:-2]
+    if not _are_address_labels(prefix, virtual.version):
         return None
     number = 0
-    for label in reversed(cut):
+    for label in reversed(prefix):
         number = number << bits | int(label, 10 if v4 else 16)
     first = number << (virtual.max_prefixlen - steps * bits)
     return depth if ipaddress.ip_address(first.to_bytes(virtual.max_prefixlen // 8, "big")) in virtual else None
@@ -305,32 +294,32 @@ def _reverse_address(labels: Labels) -> Address | None:
     return None
 
 
-def _build(query: m.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
+def _build(query: dns.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
     """Encode the response, truncated if it exceeds the size that the client accepts."""
-    flags = m.QR | m.RA | (query.flags & (m.RD | m.CD)) | (answer.rcode & 15)
+    flags = dns.QR | dns.RA | (query.flags & (dns.RD | dns.CD)) | (answer.rcode & 15)
     zone = answer.zone
     if zone is not None:
-        flags |= m.AA
+        flags |= dns.AA
         # Each of our zones is a suffix of the question's name, so a pointer encodes it (RFC 1035, 4.1.4).
-        apex = m.pointer(m.HEADER.size + len(m.name(query.labels[: len(query.labels) - len(zone)])) - 1)
+        apex = dns.pointer(dns.HEADER.size + len(dns.name(query.labels[: len(query.labels) - len(zone)])) - 1)
     else:
         apex = b"\0"
-    question = m.name(query.labels) + query.qtype.to_bytes(2, "big") + query.qclass.to_bytes(2, "big")
-    owner = m.pointer(m.HEADER.size)
-    limit = m.MAX_SIZE if over_tcp else query.size
+    question = dns.name(query.labels) + query.qtype.to_bytes(2, "big") + query.qclass.to_bytes(2, "big")
+    owner = dns.pointer(dns.HEADER.size)
+    limit = dns.MAX_SIZE if over_tcp else query.size
     records = answer.records[: limit // 16 + 1]  # a record takes at least 16 bytes
-    answers = [m.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
-    authority = [] if answers or zone is None else [m.record(apex, m.SOA, TTL, _record_data(m.SOA, None, apex))]
+    answers = [dns.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
+    authority = [] if answers or zone is None else [dns.record(apex, dns.SOA, TTL, _record_data(dns.SOA, None, apex))]
     additional = [
-        m.record(_encode_name(value[1]), kind, TTL, _record_data(kind, text, apex))
+        dns.record(_encode_name(value[1]), kind, TTL, _record_data(kind, text, apex))
         for rtype, value in answer.records
-        if rtype == m.SRV
+        if rtype == dns.SRV
         for kind, text in answer.additional
     ]
-    opt = [] if query.edns is None else [m.opt(query.edns.dnssec_ok, answer.rcode)]
+    opt = [] if query.edns is None else [dns.opt(query.edns.dnssec_ok, answer.rcode)]
 
     def message(flags: int, *sections: Sequence[bytes]) -> bytes:
-        header = m.HEADER.pack(query.id, flags, 1, *map(len, sections))
+        header = dns.HEADER.pack(query.id, flags, 1, *map(len, sections))
         return b"".join([header, question, *chain(*sections)])
 
     # Additional records may be omitted without setting TC (RFC 2181, 9).
@@ -338,23 +327,23 @@ def _build(query: m.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
         response = message(flags, answers, authority, extra)
         if len(response) <= limit:
             return response
-    return message(flags | m.TC, [], [], opt)
+    return message(flags | dns.TC, [], [], opt)
 
 
 def _encode_name(text: str) -> bytes:
-    return m.name([label.encode("ascii") for label in text.split(".")])
+    return dns.name([label.encode("ascii") for label in text.split(".")])
 
 
 def _record_data(kind: int, value: Any, apex: bytes) -> bytes:
     """Encode a record's data. `apex` is the zone's encoded name."""
-    if kind == m.PTR:
+    if kind == dns.PTR:
         return _encode_name(value)
-    if kind == m.SOA:
+    if kind == dns.SOA:
         # The last field is the TTL of negative answers (RFC 2308, 4).
         return apex + b"\x0ahostmaster" + apex + struct.pack("!5I", 1, 60, 60, 60, TTL)
-    if kind == m.NS:
+    if kind == dns.NS:
         return apex
-    if kind == m.SRV:
+    if kind == dns.SRV:
         # One virtual IP stands for all instances. The instance is chosen at connect().
         port, target = value
         return struct.pack("!3H", 0, 0, port) + _encode_name(target)

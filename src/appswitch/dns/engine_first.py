@@ -1,23 +1,23 @@
 """Chooses a container's answer when both its engine's DNS server (e.g. Docker's) and the service table may know a name.
 
 The engine's answer wins if it has the name. A and AAAA must come from the same source, or a client would mix the
-addresses of two services. So for a query of one type, the engine is also asked for the other: the *sibling*. Pure.
+addresses of two services. So for a query of one type, the engine is also asked for the other: the *sibling*.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
 
-from appswitch.dns import message as m
+from appswitch.dns import message as dns
 
 #: Seconds that the engine has to answer. It forwards unknown names to servers that may be unreachable.
 TIMEOUT = 1.0
-_SIBLINGS = {m.A: m.AAAA, m.AAAA: m.A}
+_SIBLINGS = {dns.A: dns.AAAA, dns.AAAA: dns.A}
 
 
 def sibling(query: bytes) -> bytes | None:
     """Return a well-formed query with A and AAAA swapped, or None if it asks for neither."""
-    parsed = m.parse_query(query)
+    parsed = dns.parse_query(query)
     other = _SIBLINGS.get(parsed.qtype)
     return None if other is None else query[: parsed.end - 4] + other.to_bytes(2, "big") + query[parsed.end - 2 :]
 
@@ -26,8 +26,8 @@ def has_records(answer: bytes | None) -> bool:
     """Return whether an answer has data. Existence is not enough: top-level domains such as `store` and `app` exist."""
     if answer is None:
         return False
-    _, flags, _, records, *_ = m.HEADER.unpack_from(answer)
-    return bool(flags & 15 == m.NOERROR and (records or flags & m.TC))
+    _, flags, _, records, *_ = dns.HEADER.unpack_from(answer)
+    return bool(dns.rcode(answer) == dns.NOERROR and (records or flags & dns.TC))
 
 
 @dataclass(slots=True)

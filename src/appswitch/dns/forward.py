@@ -13,13 +13,14 @@ import select
 import socket
 from collections import deque
 from collections.abc import Callable, Hashable
+from contextlib import suppress
 from functools import partial
 from typing import Protocol
 
-from appswitch.dns import message as m
-from appswitch.dns.cache import Cache
+from appswitch.dns import message as dns
 from appswitch.dns.inquiries import MAX_PER_OWNER, MAX_WAITING, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import ResolvConf, ResolvConfWatcher, parse_server
+from appswitch.dns.upstream import Cache
 from appswitch.linux.event_loop import EventLoop
 
 _MAX_READS = 16  # for one socket in each turn of the loop, so that a flood of wrong answers cannot stall it
@@ -44,8 +45,9 @@ class Stats(Protocol):
 class Forwarder:
     """Gives each query exactly one answer, with the query's id and possibly from the cache.
 
-    `upstreams` (see `parse_server`) overrides the servers of the host's resolv.conf, whose changes are otherwise
-    followed. `attempt` replaces `open_socket` for sending a query, and `cache` replaces the default cache.
+    `upstreams` (see `parse_server`) overrides the servers of the resolv.conf that `host` returns, whose changes are
+    otherwise followed. `limit` bounds the waiting clients, and `share` those of one owner, such as a program.
+    `attempt` replaces `open_socket` for sending a query, and `cache` replaces the default cache.
     """
 
     def __init__(
@@ -104,20 +106,16 @@ class Forwarder:
     def _apply(self, effects: list[Effect]) -> None:
         queue = deque(effects)
         while queue:
-            effect = queue.popleft()
-            if isinstance(effect, Send):
-                queue.extend(self._send(effect))
-            elif isinstance(effect, Abandon):
-                sock = self._sockets.pop(effect.attempt, None)
-                if sock is not None:
-                    sock.close()
-            else:
-                self._deliver(effect)
-
-    def _deliver(self, effect: Deliver) -> None:
-        if effect.counted is not None:
-            self._stats.add(effect.counted)
-        effect.client(effect.message)
+            match queue.popleft():
+                case Send() as send:
+                    queue.extend(self._send(send))
+                case Abandon(attempt):
+                    if (sock := self._sockets.pop(attempt, None)) is not None:
+                        sock.close()
+                case Deliver(deliver, message, counter):
+                    if counter is not None:
+                        self._stats.add(counter)
+                    deliver(message)
 
     def _send(self, send: Send) -> list[Effect]:
         def on_response(message: bytes | None) -> bool:
@@ -174,7 +172,7 @@ class _UdpSocket(_Socket):
     def _on_ready(self, _events: int) -> None:
         for _ in range(_MAX_READS):
             try:
-                message = self.sock.recv(m.MAX_SIZE)
+                message = self.sock.recv(dns.MAX_SIZE)
             except BlockingIOError:
                 return
             except OSError:  # ECONNREFUSED, EHOSTUNREACH, ...: no server is there
@@ -189,10 +187,8 @@ class _TcpSocket(_Socket):
 
     def start(self, address: tuple[object, ...], wire: bytes) -> None:
         self._unsent, self._received = len(wire).to_bytes(2, "big") + wire, b""
-        try:
+        with suppress(BlockingIOError):
             self.sock.connect(address)
-        except BlockingIOError:
-            pass
         self._loop.watch(self.sock.fileno(), select.EPOLLOUT, self._on_ready)
 
     def _on_ready(self, _events: int) -> None:
@@ -202,7 +198,7 @@ class _TcpSocket(_Socket):
                 if not self._unsent:
                     self._loop.change(self.sock.fileno(), select.EPOLLIN)
                 return
-            chunk = self.sock.recv(m.MAX_SIZE + 2)
+            chunk = self.sock.recv(dns.MAX_SIZE + 2)
         except BlockingIOError:
             return
         except OSError:

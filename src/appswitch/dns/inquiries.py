@@ -15,10 +15,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
 
-from appswitch.dns import message as m
+from appswitch.dns import message as dns
 from appswitch.dns import upstream
-from appswitch.dns.cache import Cache
 from appswitch.dns.resolv_conf import ResolvConf, Server
+from appswitch.dns.upstream import Cache
 from appswitch.linux.timers import Timers
 
 MAX_WAITING = 1024  # waiting clients in total
@@ -26,7 +26,7 @@ MAX_PER_OWNER = 256  # waiting clients of one owner, so that one program's flood
 SILENT_PENALTY = 30.0  # seconds for which a server that did not answer is asked last
 TIMEOUT_FRACTION = 0.9  # of the client's `timeout`, after which it gets a failure
 
-_RETRY_RCODES = (m.FORMERR, m.SERVFAIL, m.NOTIMP, m.REFUSED)
+_RETRY_RCODES = (dns.FORMERR, dns.SERVFAIL, dns.NOTIMP, dns.REFUSED)
 
 
 @dataclass(frozen=True, slots=True)
@@ -60,9 +60,11 @@ Effect = Send | Abandon | Deliver
 
 @dataclass(frozen=True, slots=True)
 class _Client:
+    """A waiting client. `raw` is its query's bytes, and `client` is the caller's handle, as in `Deliver`."""
+
     owner: Hashable
     client: Any
-    query: m.Query
+    query: dns.Query
     raw: bytes
 
 
@@ -71,18 +73,18 @@ class _Inquiry:
     """One question in flight. `servers_left` lists the remaining attempts in order, `retry_interval` seconds apart."""
 
     key: Hashable
-    over_tcp: bool
-    query: m.Query
+    over_tcp: bool  # its clients take answers of any size, so a truncated one is fetched again over TCP
+    query: dns.Query
     raw: bytes
     servers_left: list[Server]
     retry_interval: float
     timeout: float
     deadline: float
     max_deadline: float
-    start_over_tcp: bool
+    start_over_tcp: bool  # resolv.conf has `use-vc`
     clients: list[_Client] = field(default_factory=list)
     pending: dict[int, _Attempt] = field(default_factory=dict)
-    fallback: upstream.UpstreamAnswer | None = None
+    fallback: upstream.UpstreamAnswer | None = None  # an error response, in case no other server does better
     timer: int = 0
 
 
@@ -98,7 +100,8 @@ class _Attempt:
 class Inquiries:
     """The questions in flight. Each client gets exactly one answer: SERVFAIL if no server answers or too many wait.
 
-    `on_timeout` receives the effects of a timer. `random_id` returns an unpredictable 16-bit number.
+    `on_timeout` receives the effects of a timer. `random_id` returns an unpredictable 16-bit number. `limit` bounds the
+    waiting clients, and `share` those of one owner, such as a program.
     """
 
     def __init__(
@@ -125,22 +128,22 @@ class Inquiries:
         return self._waiting
 
     def ask(
-        self, raw: bytes, owner: Hashable, client: Any, over_tcp: bool, host: ResolvConf, now: float
+        self, raw: bytes, owner: Hashable, client: Any, over_tcp: bool, conf: ResolvConf, now: float
     ) -> list[Effect]:
         """Handle a client's well-formed query. `over_tcp` means that the client accepts an answer of any size."""
-        query = m.parse_query(raw)
+        query = dns.parse_query(raw)
         key = upstream.key_of(query, raw)
         cached = self.cache.get(key, now)
         if cached is not None:
             answer, age = cached
             return [Deliver(client, answer.for_client(query, raw, over_tcp, age), "dns_cached")]
         if self._waiting >= self._limit or self._owners[owner] >= self._share:
-            return [Deliver(client, m.error(raw, m.SERVFAIL), "dns_failed")]
+            return [Deliver(client, dns.error(raw, dns.SERVFAIL), "dns_failed")]
         self._owners[owner] += 1
         self._waiting += 1
-        inquiry = self._open.get((key, over_tcp, host.servers))
+        inquiry = self._open.get((key, over_tcp, conf.servers))
         if inquiry is None:
-            inquiry = self._start_inquiry(query, raw, (key, over_tcp, host.servers), over_tcp, host, now)
+            inquiry = self._start_inquiry(query, raw, (key, over_tcp, conf.servers), over_tcp, conf, now)
             inquiry.clients.append(_Client(owner, client, query, raw))
             return self._ask_next(inquiry, now)
         inquiry.clients.append(_Client(owner, client, query, raw))
@@ -151,11 +154,11 @@ class Inquiries:
         sent = self._attempts.get(attempt)
         if sent is None:
             return []
-        if not m.answers_query(message, sent.wire):
+        if not dns.answers_query(message, sent.wire):
             return self.failed(attempt, now) if sent.over_tcp else []
         try:
             answer = upstream.read(message)
-        except m.MalformedDns:
+        except dns.MalformedDns:
             return self.failed(attempt, now)
         inquiry = sent.inquiry
         self._silent_until.pop(sent.server, None)
@@ -200,11 +203,11 @@ class Inquiries:
         return effects
 
     def _start_inquiry(
-        self, query: m.Query, raw: bytes, key: Hashable, over_tcp: bool, host: ResolvConf, now: float
+        self, query: dns.Query, raw: bytes, key: Hashable, over_tcp: bool, conf: ResolvConf, now: float
     ) -> _Inquiry:
-        servers_left = self._order(host, now) * host.attempts
+        servers_left = self._order(conf, now) * conf.attempts
         self._started_count += 1
-        timeout = host.timeout * TIMEOUT_FRACTION
+        timeout = conf.timeout * TIMEOUT_FRACTION
         inquiry = _Inquiry(
             key,
             over_tcp,
@@ -215,14 +218,14 @@ class Inquiries:
             timeout=timeout,
             deadline=now + timeout,
             max_deadline=now + 2 * timeout,  # one timeout for UDP and one for TCP, however many servers truncate
-            start_over_tcp=host.over_tcp,
+            start_over_tcp=conf.over_tcp,
         )
         self._open[key] = inquiry
         return inquiry
 
-    def _order(self, host: ResolvConf, now: float) -> list[Server]:
-        servers = list(dict.fromkeys(host.servers))
-        if host.rotate:
+    def _order(self, conf: ResolvConf, now: float) -> list[Server]:
+        servers = list(dict.fromkeys(conf.servers))
+        if conf.rotate:
             first = self._started_count % len(servers)
             servers = servers[first:] + servers[:first]
         # The sort is stable, so responsive servers keep their configured order.
@@ -236,9 +239,8 @@ class Inquiries:
         wire = upstream.question(inquiry.query, inquiry.raw, self._random_id())
         attempt = _Attempt(inquiry, server, wire, over_tcp, now)
         self._attempts[number] = inquiry.pending[number] = attempt
-        self._schedule(
-            inquiry, min(inquiry.deadline, now + inquiry.retry_interval) if inquiry.servers_left else inquiry.deadline
-        )
+        next_attempt = now + inquiry.retry_interval if inquiry.servers_left else inquiry.deadline
+        self._schedule(inquiry, min(inquiry.deadline, next_attempt))
         return [Send(number, server, wire, over_tcp)]
 
     def _schedule(self, inquiry: _Inquiry, when: float) -> None:
@@ -280,7 +282,7 @@ class Inquiries:
             if not self._owners[client.owner]:
                 del self._owners[client.owner]
             if answer is None:
-                effects.append(Deliver(client.client, m.error(client.raw, m.SERVFAIL), "dns_failed"))
+                effects.append(Deliver(client.client, dns.error(client.raw, dns.SERVFAIL), "dns_failed"))
             else:
                 effects.append(Deliver(client.client, answer.for_client(client.query, client.raw, inquiry.over_tcp)))
         return effects

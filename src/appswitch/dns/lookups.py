@@ -22,6 +22,7 @@ Client = TypeVar("Client", bound=Hashable)
 
 
 def _within(name: str, stem: str) -> bool:
+    """Return whether `name` is `stem`, or `stem` with a search domain appended."""
     return name == stem or name.startswith(stem + ".")
 
 
@@ -31,7 +32,7 @@ class QueryGroup:
 
     suffix: str | None
     started_at: float
-    due: float = 0.0
+    due: float = 0.0  # when its failures are reported
     queries: int = 0
     in_flight: int = 0
     #: Response codes by name, in the order of the queries.
@@ -39,7 +40,7 @@ class QueryGroup:
     resolved: set[str] = field(default_factory=set)
 
     def failures(self) -> dict[str, int]:
-        """Return the response code of each name whose lookup failed."""
+        """Return the response code of each name whose lookup failed. A stem is a name as the program asked for it."""
         if self.suffix is None and self.resolved:
             return {}
         stems = {name.removesuffix(self.suffix or "") for name in self.failed}
@@ -86,7 +87,7 @@ class Lookups(Generic[Client]):
         if not group.failed or (group.resolved and not group.failures()):
             del self.groups[key]
             return None
-        is_last = next(iter(group.failed)).startswith(name + ".")
+        is_last = next(iter(group.failed)).startswith(name + ".")  # the name without a search domain
         wait = 0.0 if group.queries >= MAX_QUERIES else FINAL_IDLE_TIMEOUT if is_last else IDLE_TIMEOUT
         group.due = min(group.due, now + wait)
         return group.due

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import NamedTuple
 
@@ -18,6 +19,7 @@ CLASSIC_UDP_SIZE = 512  # bytes of a UDP message without EDNS0 (RFC 1035, 4.2.1)
 EDNS_SIZE = 1232  # bytes that we send and announce; fits every IPv6 path without fragments (RFC 9715)
 
 QR, AA, TC, RD, RA, AD, CD = 0x8000, 0x0400, 0x0200, 0x0100, 0x0080, 0x0020, 0x0010
+_OPCODE = 0x7800
 NOERROR, FORMERR, SERVFAIL, NXDOMAIN, NOTIMP, REFUSED = range(6)
 A, NS, CNAME, SOA, PTR, AAAA, SRV, OPT, IXFR, AXFR, ANY = 1, 2, 5, 6, 12, 28, 33, 41, 251, 252, 255
 IN = 1
@@ -61,8 +63,20 @@ def opcode(flags: int) -> int:
     return flags >> 11 & 15
 
 
-def _question(message: bytes) -> tuple[tuple[bytes, ...], int, int, int]:
-    """Return the first question as (labels, type, class, offset after it)."""
+def rcode(message: bytes) -> int:
+    """Return the response code in a message's header, without the upper bits that EDNS may add."""
+    return message[3] & 15
+
+
+class Question(NamedTuple):
+    labels: tuple[bytes, ...]
+    qtype: int
+    qclass: int
+    end: int  # the offset after it
+
+
+def question(message: bytes) -> Question:
+    """Return the first question. Raises MalformedDns if it cannot be read."""
     labels: list[bytes] = []
     offset = HEADER.size
     while True:
@@ -74,15 +88,14 @@ def _question(message: bytes) -> tuple[tuple[bytes, ...], int, int, int]:
             break
         if length > 63:
             raise MalformedDns("the question's name holds a pointer or an unknown kind of label")
-        label = message[offset : offset + length]
+        labels.append(message[offset : offset + length])
         offset += length
-        labels.append(label)
         if offset - HEADER.size >= 255:
             raise MalformedDns("the question's name is longer than 255 octets")
     if offset + 4 > len(message):
         raise MalformedDns("the question is cut off")
     qtype, qclass = struct.unpack_from("!HH", message, offset)
-    return tuple(labels), qtype, qclass, offset + 4
+    return Question(tuple(labels), qtype, qclass, offset + 4)
 
 
 def _skip_name(message: bytes, offset: int) -> int:
@@ -164,7 +177,7 @@ def parse_query(message: bytes) -> Query:
     ident, flags, questions, answers, authority, additional = HEADER.unpack_from(message)
     if questions != 1:
         raise MalformedDns(f"{questions} questions")
-    labels, qtype, qclass, end = _question(message)
+    labels, qtype, qclass, end = question(message)
     edns = _edns(message, end, answers + authority + additional, additional)
     return Query(ident, flags, labels, qtype, qclass, end, edns)
 
@@ -172,16 +185,14 @@ def parse_query(message: bytes) -> Query:
 def error(message: bytes, rcode: int) -> bytes:
     """Return an error response that echoes the question and EDNS if readable. `message` must have a full header."""
     ident, flags, questions, *_ = HEADER.unpack_from(message)
-    question = record = b""
-    try:
+    echoed = record = b""
+    with suppress(MalformedDns):
         if questions == 1:
-            question = message[HEADER.size : _question(message)[3]]
+            echoed = message[HEADER.size : question(message).end]
         edns = parse_query(message).edns
         record = b"" if edns is None else opt(edns.dnssec_ok)
-    except MalformedDns:
-        pass
-    flags = QR | RA | flags & (0x7800 | RD | CD) | rcode
-    return HEADER.pack(ident, flags, 1 if question else 0, 0, 0, 1 if record else 0) + question + record
+    flags = QR | RA | flags & (_OPCODE | RD | CD) | rcode
+    return HEADER.pack(ident, flags, 1 if echoed else 0, 0, 0, 1 if record else 0) + echoed + record
 
 
 def truncated(answer: bytes, size: int = 0) -> bytes:
@@ -192,7 +203,7 @@ def truncated(answer: bytes, size: int = 0) -> bytes:
     """
     try:
         ident, flags, questions, answers, *others = HEADER.unpack_from(answer)
-        end = _question(answer)[3] if questions == 1 else HEADER.size
+        end = question(answer).end if questions == 1 else HEADER.size
         all_records = list(records(answer, end, answers + sum(others)))
     except (struct.error, MalformedDns):
         return answer
@@ -201,16 +212,6 @@ def truncated(answer: bytes, size: int = 0) -> bytes:
     fitting_ends = [record.end for record in all_records[:answers] if record.end <= space]
     head = HEADER.pack(ident, flags | TC, 1 if questions == 1 else 0, len(fitting_ends), 0, len(opts))
     return head + answer[HEADER.size : fitting_ends[-1] if fitting_ends else end] + b"".join(opts)
-
-
-def question(message: bytes) -> tuple[tuple[bytes, ...], int]:
-    """Return the labels and type of the first question. Raises MalformedDns if it cannot be read."""
-    return _question(message)[:2]
-
-
-def question_end(message: bytes) -> int:
-    """Return the offset after the first question. Raises MalformedDns if it cannot be read."""
-    return _question(message)[3]
 
 
 def answers_query(answer: bytes, query: bytes) -> bool:
@@ -226,10 +227,10 @@ def answers_query(answer: bytes, query: bytes) -> bool:
     if ident != asked_id or not flags & QR or opcode(flags) != opcode(asked_flags):
         return False
     if questions != 1:
-        return questions == 0 and int(flags) & 15 != NOERROR
+        return questions == 0 and rcode(answer) != NOERROR
     try:
-        labels, qtype, qclass, _ = _question(answer)
-        asked_labels, asked_qtype, asked_qclass, _ = _question(query)
+        labels, qtype, qclass, _ = question(answer)
+        asked_labels, asked_qtype, asked_qclass, _ = question(query)
     except MalformedDns:
         return False
     same_name = [label.lower() for label in labels] == [label.lower() for label in asked_labels]

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import socket
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
@@ -57,10 +58,8 @@ def parse(text: str) -> ResolvConf:
         if len(fields) < 2:
             continue
         if fields[0] == "nameserver" and len(servers) < MAX_SERVERS:
-            try:
+            with suppress(ValueError):
                 servers.append(parse_server(fields[1]))
-            except ValueError:
-                continue
         elif fields[0] == "search":  # the last `search` or `domain` line wins
             search = tuple(fields[1:])
         elif fields[0] == "domain":
@@ -111,15 +110,13 @@ class ResolvConfWatcher:
 
     def current(self) -> ResolvConf:
         """Return the current contents. It is the same object until the file changes."""
-        try:
+        with suppress(OSError):
             status = os.stat(self._path)
             version = (status.st_dev, status.st_ino, status.st_mtime_ns, status.st_size)
             if version != self._version:
                 with open(self._path, encoding="utf-8", errors="replace") as file:
                     self._contents = parse(file.read())
                 self._version = version
-        except OSError:
-            pass
         return self._contents
 
 

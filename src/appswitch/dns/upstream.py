@@ -1,7 +1,8 @@
-"""Converts a client's DNS query for an upstream server, and the server's answer, fresh or cached, for a client.
+"""Converts a client's DNS query for an upstream server and the server's answer for a client, and caches such answers.
 
 The id, the question's letter case and EDNS (RFC 6891, 6.2.6) belong to one hop. EDNS options are neither forwarded nor
-cached for other clients.
+cached for other clients. Answers are cached for their TTL (RFC 2181, 5; RFC 2308, 5) as whole messages, by question, so
+the extra records of one answer are never used for another question. The caller supplies the time.
 """
 
 from __future__ import annotations
@@ -9,24 +10,25 @@ from __future__ import annotations
 from collections.abc import Hashable
 from dataclasses import dataclass
 
-from appswitch.dns import message as m
+from appswitch.dns import message as dns
 
+MAX_ENTRIES, MAX_SIZE = 2048, 4 << 20  # of the cache: answers, and their total bytes
 MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver caches it for its full TTL
 _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
 
 
-def key_of(query: m.Query, raw: bytes) -> Hashable:
+def key_of(query: dns.Query, raw: bytes) -> Hashable:
     """Return the cache key of a query: its name, type, class, and the flags that affect the answer."""
     edns = None if query.edns is None else query.edns.dnssec_ok
-    name = raw[m.HEADER.size : query.end - 4].lower()  # length bytes are at most 63, so lower() leaves them alone
-    return name, raw[query.end - 4 : query.end], query.flags & (m.RD | m.AD | m.CD), edns
+    name = raw[dns.HEADER.size : query.end - 4].lower()  # length bytes are at most 63, so lower() leaves them alone
+    return name, raw[query.end - 4 : query.end], query.flags & (dns.RD | dns.AD | dns.CD), edns
 
 
-def question(query: m.Query, raw: bytes, ident: int) -> bytes:
+def question(query: dns.Query, raw: bytes, ident: int) -> bytes:
     """Return the query to send upstream for the client's query, whose bytes are `raw`."""
-    extra = b"" if query.edns is None else m.opt(query.edns.dnssec_ok)
-    header = m.HEADER.pack(ident, query.flags & (m.RD | m.AD | m.CD), 1, 0, 0, 1 if extra else 0)
-    return header + raw[m.HEADER.size : query.end] + extra
+    extra = b"" if query.edns is None else dns.opt(query.edns.dnssec_ok)
+    header = dns.HEADER.pack(ident, query.flags & (dns.RD | dns.AD | dns.CD), 1, 0, 0, 1 if extra else 0)
+    return header + raw[dns.HEADER.size : query.end] + extra
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,36 +42,35 @@ class UpstreamAnswer:
     @property
     def rcode(self) -> int:
         """The lower four bits of the response code. Errors with EDNS's upper bits are passed through unchanged."""
-        return self.message[3] & 15
+        return dns.rcode(self.message)
 
     @property
     def truncated(self) -> bool:
         """Whether TC is set, so that the full answer needs TCP."""
-        return bool(self.message[2] & m.TC >> 8)
+        return bool(self.message[2] & dns.TC >> 8)
 
-    def for_client(self, query: m.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
+    def for_client(self, query: dns.Query, raw: bytes, over_tcp: bool, age: int | None = None) -> bytes:
         """Return the response to the query `raw`, in its letter case. `age` is the seconds spent in the cache."""
         response = bytearray(self.message)
         response[:2] = raw[:2]
-        if response[4:6] == b"\0\1":
-            response[m.HEADER.size : query.end] = raw[m.HEADER.size : query.end]
+        if response[4:6] == b"\0\1":  # it has one question
+            response[dns.HEADER.size : query.end] = raw[dns.HEADER.size : query.end]
         if age is not None:
-            response[2] &= ~(m.AA >> 8)  # a cached answer is not authoritative (RFC 1035, 4.1.1)
+            response[2] &= ~(dns.AA >> 8)  # a cached answer is not authoritative (RFC 1035, 4.1.1)
             for offset in self.ttl_offsets:
                 remaining = max(0, int.from_bytes(response[offset : offset + 4], "big") - age)
                 response[offset : offset + 4] = remaining.to_bytes(4, "big")
         message = bytes(response)
-        size = m.MAX_SIZE if over_tcp else query.size
-        return message if len(message) <= size else m.truncated(message, size)
+        size = dns.MAX_SIZE if over_tcp else query.size
+        return message if len(message) <= size else dns.truncated(message, size)
 
 
 def read(message: bytes) -> UpstreamAnswer:
     """Parse an answer that is known to match our query. Raises MalformedDns if its records cannot be read."""
-    _, flags, questions, answers, authority, additional = m.HEADER.unpack_from(message)
-    if questions != 1:
-        return UpstreamAnswer(message[: m.HEADER.size - 8] + bytes(8), (), 0)
-    end = m.question_end(message)
-    qtype = int.from_bytes(message[end - 4 : end - 2], "big")
+    _, flags, questions, answers, authority, additional = dns.HEADER.unpack_from(message)
+    if questions != 1:  # an error without a question: keep only its id and flags
+        return UpstreamAnswer(message[:4] + bytes(8), (), 0)
+    _, qtype, _, end = dns.question(message)
     patched = bytearray(message)
     ttl_offsets: list[int] = []
     lifetime = MAX_LIFETIME
@@ -77,21 +78,62 @@ def read(message: bytes) -> UpstreamAnswer:
     has_answer = False  # it has a record of the requested type
     has_soa = False  # it has an SOA, which gives the TTL of a negative answer (RFC 2308, 5)
     last = end
-    for index, record in enumerate(m.records(message, end, answers + authority + additional)):
+    for index, record in enumerate(dns.records(message, end, answers + authority + additional)):
         last = record.end
-        if record.rtype == m.OPT and index >= answers + authority:
-            patched[record.fields + 2 : record.fields + 4] = m.EDNS_SIZE.to_bytes(2, "big")
+        if record.rtype == dns.OPT and index >= answers + authority:
+            patched[record.fields + 2 : record.fields + 4] = dns.EDNS_SIZE.to_bytes(2, "big")
             rcode |= record.ttl >> 24 << 4
             continue
         ttl_offsets.append(record.fields + 4)
         lifetime = min(lifetime, record.ttl if record.ttl < _INVALID_TTL else 0)
         if index < answers:
-            has_answer = has_answer or qtype in (record.rtype, m.ANY)
-        elif index < answers + authority and record.rtype == m.SOA and record.end - record.data >= 22:
+            has_answer = has_answer or qtype in (record.rtype, dns.ANY)
+        elif index < answers + authority and record.rtype == dns.SOA and record.end - record.data >= 22:
             has_soa = True
             minimum = int.from_bytes(message[record.end - 4 : record.end], "big")
             lifetime = min(lifetime, minimum if minimum < _INVALID_TTL else 0)
-    is_cacheable = (rcode == m.NOERROR and has_answer) or (rcode in (m.NOERROR, m.NXDOMAIN) and has_soa)
-    if flags & m.TC or not is_cacheable:
+    is_cacheable = (rcode == dns.NOERROR and has_answer) or (rcode in (dns.NOERROR, dns.NXDOMAIN) and has_soa)
+    if flags & dns.TC or not is_cacheable:
         lifetime = 0
     return UpstreamAnswer(bytes(patched[:last]), tuple(ttl_offsets), lifetime)
+
+
+class Cache:
+    """A least-recently-used cache, limited in entries and in bytes."""
+
+    def __init__(self, entries: int = MAX_ENTRIES, size: int = MAX_SIZE) -> None:
+        self._max_entries, self._max_size = entries, size
+        self._entries: dict[Hashable, tuple[float, UpstreamAnswer]] = {}
+        self._size = 0
+
+    def get(self, key: Hashable, now: float) -> tuple[UpstreamAnswer, int] | None:
+        """Return the cached answer and its age in whole seconds, or None if it is missing or has expired."""
+        entry = self._entries.pop(key, None)
+        if entry is None:
+            return None
+        stored_at, answer = entry
+        age = int(now - stored_at)
+        if age >= answer.lifetime:
+            self._size -= len(answer.message)
+            return None
+        self._entries[key] = entry  # move it to the end, as the most recently used
+        return answer, age
+
+    def put(self, key: Hashable, answer: UpstreamAnswer, now: float) -> None:
+        """Store an answer that has just arrived, unless it is uncacheable or too large."""
+        self._drop(key)
+        if not 0 < len(answer.message) <= self._max_size // 16 or answer.lifetime <= 0:
+            return
+        self._entries[key] = now, answer
+        self._size += len(answer.message)
+        while len(self._entries) > self._max_entries or self._size > self._max_size:
+            self._drop(next(iter(self._entries)))
+
+    def clear(self) -> None:
+        self._entries.clear()
+        self._size = 0
+
+    def _drop(self, key: Hashable) -> None:
+        entry = self._entries.pop(key, None)
+        if entry is not None:
+            self._size -= len(entry[1].message)

@@ -3,26 +3,51 @@
 from __future__ import annotations
 
 import _socket
+import logging
 import os
 import resource
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 from glob import glob
+from typing import Any
 
 import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.gateway import limits
-from appswitch.gateway.direction import Direction
-from appswitch.gateway.loop import GatewayLoop
+from appswitch.gateway.limits import Direction
+from appswitch.header.refused import HeaderRefused
 from appswitch.linux import sock_diag
+from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Callback
 from appswitch.model.gateway import GatewaySettings
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.service import Service
 from appswitch.peer.balancer import OpenConnections
-from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
+from appswitch.peer.tcp import socket_of
 from appswitch.table.counters import Counters
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
+
+log = logging.getLogger("appswitch.gateway")
+
+BACKLOG = 4096
+
+
+class GatewayLoop(EventLoop):
+    """An event loop that survives an exception in a callback, so that other connections continue."""
+
+    def __init__(self, counters: Counters) -> None:
+        super().__init__()
+        self._counters = counters
+
+    def call(self, function: Callable[..., object], *args: int) -> None:
+        try:
+            function(*args)
+        except Exception:
+            self._counters.add("faults")
+            log.exception("error in the gateway; continuing")
 
 
 class Context:
@@ -30,9 +55,10 @@ class Context:
 
     def __init__(self, settings: GatewaySettings, table: Table, counters: Counters) -> None:
         self.settings, self.table, self.counters = settings, table, counters
-        self.flows = Outcomes(table, counters.add)
+        self.outcomes = Outcomes(table, counters.add)
         self.loop = GatewayLoop(counters)
         self.hosts = Hosts()
+        # Counts each instance's open connections for load balancing, from the kernel and from the workers' files.
         self.connections = OpenConnections(sock_diag.open_socket(), set, lambda: glob("state/ends-*"))
         max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)[1]
         resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
@@ -51,9 +77,22 @@ class Context:
         """The prefix for the rule of a denial, which tells the user which host denied the connection."""
         return f"gateway {self.hosts.node.host}: "
 
+    def acceptor(
+        self,
+        listener: socket.socket,
+        admit: Callable[[_socket.socket, str, int], None],
+        on_shutdown: Callback = lambda: None,
+    ) -> Acceptor:
+        """Return an acceptor that passes each connection to `admit`, with the peer's address and port."""
+
+        def on_accept(fd: int, peer: Any) -> None:
+            admit(socket_of(fd), *peer[:2])
+
+        return Acceptor(self.loop, listener.fileno(), on_accept, _log_exhaustion, on_shutdown=on_shutdown)
+
     def wait(
         self, sock: _socket.socket, events: int, on_ready: Callback, timeout: float, on_timeout: Callback
-    ) -> Callback:
+    ) -> Callable[[], None]:
         """Call `on_ready` on socket events, or `on_timeout` after `timeout` seconds. Return a function to stop both."""
         self.loop.watch(sock.fileno(), events, lambda _: on_ready())
         timer = self.loop.call_later(timeout, on_timeout)
@@ -76,8 +115,16 @@ class Context:
     def deny(self, client: Party, service: str, destination: bytes, port: int, rule: str) -> str:
         """Record a denied connection. Return the rule, prefixed with this gateway's name."""
         rule = self.rule_prefix + rule
-        self.flows.denied(client, service, (destination, port), rule)
+        self.outcomes.denied(client, service, (destination, port), rule)
         return rule
+
+
+def _log_exhaustion(error: OSError) -> None:
+    log.warning("clients are waiting, because the gateway cannot accept them: %s", error.strerror)
+
+
+def log_rejection(reason: HeaderRefused) -> None:
+    log.info("a connection to the gateway was reset: %s", reason)
 
 
 def outbound_socket(address: str, kind: int, uid: int | None) -> socket.socket:

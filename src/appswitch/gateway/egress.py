@@ -1,8 +1,8 @@
 """TCP egress: connects to outside destinations on behalf of programs on other hosts.
 
 A program's host connects to this gateway's egress port and sends an authenticated header that names the destination
-(`header.egress`). The gateway checks policy, connects, replies with the result, and splices the two sockets. A client
-is "hurried" if its program's socket is non-blocking; the gateway may then report success early.
+(`header.egress`). The gateway checks policy, connects, replies with the result, and splices the two sockets. If the
+program's socket is non-blocking, the gateway may report success early.
 """
 
 from __future__ import annotations
@@ -17,8 +17,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 
-from appswitch.gateway import accepting
-from appswitch.gateway.context import Context, outbound_socket
+from appswitch.gateway.context import BACKLOG, Context, log_rejection, outbound_socket
 from appswitch.gateway.egress_policy import EgressPolicy
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.waiting_client import WaitingClient
@@ -37,8 +36,8 @@ from appswitch.peer.tcp import is_connecting, is_established, reset
 
 #: For how many seconds a destination counts as reachable after a successful connect, and how many are cached.
 REACHABLE_TTL, _MAX_REACHABLE = 10.0, 10_000
-#: Seconds before a hurried client is told that a recently reachable destination has accepted. The delay leaves time for
-#: a nearby destination's refusal to be reported instead.
+#: Seconds before a non-blocking client is told that a recently reachable destination has accepted. The delay leaves
+#: time for a nearby destination's refusal to be reported instead.
 _EARLY_SUCCESS_DELAY = 0.002
 
 _Address = tuple[str, int]
@@ -55,11 +54,11 @@ class Egress:
     ) -> None:
         self._context, self._stored, self._policy, self._on_windows_full = context, stored, policy, on_windows_full
         self.endpoint: PeerEndpoint | None = None
-        self._key = ""
+        self._key = ""  # under which the supervisor holds a copy of the listener
         self._listener: socket.socket | None = None
         self._windows: PersistentWindows | None = None
         self._acceptor: Acceptor | None = None
-        #: Maps each destination to the time until which it counts as reachable. Used for hurried clients.
+        #: Maps each destination to the time until which it counts as reachable. Used for non-blocking clients.
         self._reachable_until: dict[_Address, float] = {}
 
     def reconcile(self) -> None:
@@ -92,19 +91,16 @@ class Egress:
 
     def _start_accepting(self, key: str, listener: socket.socket) -> None:
         self._key, self._listener = key, listener
-        listener.listen(accepting.BACKLOG)
-        self._acceptor = accepting.new_acceptor(self._context.loop, listener, self._admit)
+        listener.listen(BACKLOG)
+        self._acceptor = self._context.acceptor(listener, self._admit)
         self._acceptor.start()
 
     def _move_into_tunnel(self, key: str) -> None:
         """Move the listener to the WireGuard address. The old port stays open a while, so that no connect fails."""
         old_key, old_listener, acceptor, windows = self._key, self._listener, self._acceptor, self._windows
-        if not (
-            old_listener
-            and acceptor
-            and windows
-            and (opened := listening.listen(self._context.hosts.node, socket.AF_INET))
-        ):
+        if not (old_listener and acceptor and windows):
+            return
+        if not (opened := listening.listen(self._context.hosts.node, socket.AF_INET)):
             return
 
         def close() -> None:
@@ -128,13 +124,14 @@ class Egress:
             self._listener.close()
 
     def _admit(self, sock: _socket.socket, host: str, _port: int) -> None:
-        parse = partial(self._parse, host)
-        self._context.egress.headers.read(
-            Inbound(self._context, sock, parse, lambda parsed: self._connect(sock, *parsed), accepting.log_rejection)
-        )
+        def connect(parsed: tuple[Header, bool]) -> None:
+            self._connect(sock, *parsed)
+
+        inbound = Inbound(self._context, sock, partial(self._parse, host), connect, log_rejection)
+        self._context.egress.headers.read(inbound)
 
     def _parse(self, source: str, data: bytes) -> tuple[int, tuple[Header, bool]]:
-        """Verify a client's header. Return the bytes consumed, the header, and whether the client is hurried."""
+        """Verify a client's header. Return the bytes consumed, the header, and whether the client is non-blocking."""
         size, ring = proxy2.size(data), self._context.hosts.ring
         if len(data) <= size:
             raise Truncated(size + 1)
@@ -149,11 +146,11 @@ class Egress:
         check_source(self._context.table, source, header.party)
         return size + 1, (header, data[size : size + 1] == egress.NONBLOCKING)
 
-    def _connect(self, client: _socket.socket, header: Header, hurried: bool) -> None:
+    def _connect(self, client: _socket.socket, header: Header, nonblocking: bool) -> None:
         """Check policy and the connection limit, then connect to the destination that the header names."""
         assert header.party is not None
         address = unpack(header.server), header.server_port
-        recently_reachable = hurried and time.monotonic() < self._reachable_until.get(address, 0.0)
+        recently_reachable = nonblocking and time.monotonic() < self._reachable_until.get(address, 0.0)
         if not is_established(client):  # the client gave up while it was in the accept queue
             client.close()
         elif rule := self._policy.denial(header.party, header.server, header.server_port, TCP):
@@ -166,9 +163,8 @@ class Egress:
             except OSError as error:
                 _refuse(client, error.errno or errno.ENOBUFS)
                 return
-            _OutboundConnect(self._context, client, server, partial(self._record_result, address)).start(
-                address, hurried, recently_reachable
-            )
+            connect = _OutboundConnect(self._context, client, server, partial(self._record_result, address))
+            connect.start(address, nonblocking, recently_reachable)
 
     def _record_result(self, address: _Address, code: int) -> None:
         """Update the cache of reachable destinations with the errno of a connect, which is 0 for success."""
@@ -189,7 +185,7 @@ class _OutboundConnect:
         self._timer, self._reported_success = 0, False
         self._waiting: WaitingClient | None = None
 
-    def start(self, address: _Address, hurried: bool, recently_reachable: bool) -> None:
+    def start(self, address: _Address, nonblocking: bool, recently_reachable: bool) -> None:
         loop = self._context.loop
         self._context.egress.dialing += 1
         self._client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
@@ -204,7 +200,7 @@ class _OutboundConnect:
             self._waiting = WaitingClient(loop, self._client, self._abort, may_half_close=False)
             if recently_reachable:
                 self._timer = loop.call_later(_EARLY_SUCCESS_DELAY, self._report_success_early)
-            elif hurried:
+            elif nonblocking:
                 self._timer = loop.call_later(egress.NONBLOCKING_WAIT, lambda: self._finish(errno.ETIMEDOUT))
 
     def _report_success_early(self) -> None:

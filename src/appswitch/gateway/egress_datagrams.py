@@ -10,6 +10,7 @@ import socket
 import time
 from collections import OrderedDict
 from dataclasses import dataclass
+from functools import partial
 
 from appswitch.dns import message
 from appswitch.dns.forward import Forwarder
@@ -25,6 +26,7 @@ from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384
 _READS_PER_EVENT = 64
 
+#: The id (epoch) of the program's relay process, the outside address and port, and the program's address and port.
 _Key = tuple[bytes, bytes, int, bytes, int]
 
 
@@ -127,6 +129,5 @@ class EgressDatagrams:
             message.parse_query(datagram.payload)
         except message.MalformedDns:
             return
-        self._forwarder.submit(
-            datagram.payload, datagram.sender, True, lambda answer: self._relays.send(reply_path, answer)
-        )
+        deliver = partial(self._relays.send, reply_path)
+        self._forwarder.submit(datagram.payload, datagram.sender, over_tcp=True, deliver=deliver)

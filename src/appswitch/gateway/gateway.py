@@ -46,8 +46,7 @@ class GatewayProcess:
     def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
         self._control, self._context, self._loop = control, context, context.loop
         self._stored = StoredSockets(control)
-        self._relays = PeerRelays(self._loop, context.table, context.counters, self._on_datagram)
-        self._relays.on_new_epoch = self._reconcile
+        self._relays = PeerRelays(self._loop, context.table, context.counters, self._on_datagram, self._reconcile)
         self._egress_policy = EgressPolicy(context, virtual_range)
         self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)
         self._egress = Egress(context, self._stored, self._egress_policy, self._reconcile)
@@ -55,7 +54,7 @@ class GatewayProcess:
         self._ports = ports.Ports(context, self._stored, self._ingress.admit, self._datagrams_in.serve)
         self._publications = context.table.records.watch(gateways.PUBLICATION)
         self._services = changes.Watcher(context.table.directory, changes.SERVICES)
-        self._cuts = context.table.records.watch(CUT)
+        self._cuts = context.table.records.watch(CUT)  # requests of `policy apply --cut`
         self._address_watch = addresses.watch()
         self._started = self._draining = False
         self._splice_queue: socket.socket | None = None
@@ -88,7 +87,7 @@ class GatewayProcess:
         except EOFError:
             raise SystemExit(0) from None
         match message:
-            case messages.Keep(key, fds):
+            case messages.Keep(key, fds):  # sockets of the previous gateway process
                 self._stored.inherited[key] = fds
             case messages.SetNode(node):
                 self._context.hosts.join(node)
@@ -135,7 +134,7 @@ class GatewayProcess:
             self._reconcile()
 
     def _on_cut(self, _events: int) -> None:
-        """Cut the ingress connections and conversations that policy no longer allows."""
+        """End the ingress connections and conversations that policy no longer allows."""
         self._cuts.clear()
         self._context.ingress.splices.cut()
         self._datagrams_in.cut()
@@ -148,10 +147,9 @@ class GatewayProcess:
         settings, records, own_host = self._context.settings, self._context.table.records, self._context.hosts.node.host
         assigned = addresses.assigned()
         publishers = [(0, "*"), (os.geteuid(), "*"), *settings.publishers]  # root and our own user may always publish
-        offer = Gateway(
-            own_host, bool(settings.ingress), publishers, ports.select_addresses(settings.ingress, assigned)
-        )
-        holders = publication.holders(offer, self._owned_publications(own_host))
+        ingress_addresses = ports.select_addresses(settings.ingress, assigned)
+        offer = Gateway(own_host, bool(settings.ingress), publishers, ingress_addresses)
+        holders = publication.holders(offer, self._owned_publications(own_host))  # the publications that get each port
         problems = self._ports.reconcile(holders, offer.addresses)
         if settings.egress:
             self._egress_policy.own_addresses = {pack(entry.address) for entry in assigned}
@@ -175,14 +173,14 @@ class GatewayProcess:
         owners = self._owners = policy.owners()
         if owners.gateway_refusal(own_host or policy.host()):
             return []
-        return [
-            candidate
-            for candidate in gateways.publications(self._context.table.records, own_host)
-            if not (owners and candidate.host == own_host)
-            or not owners.refusal(
-                policy.claimant("", candidate.uid)._replace(name=candidate.name, address=candidate.vip)
-            )
-        ]
+
+        def is_allowed(candidate: Publication) -> bool:
+            if not owners or candidate.host != own_host:
+                return True
+            claimant = policy.claimant("", candidate.uid)._replace(name=candidate.name, address=candidate.vip)
+            return not owners.refusal(claimant)
+
+        return list(filter(is_allowed, gateways.publications(self._context.table.records, own_host)))
 
     def _on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
         """Dispatch a datagram from a relay: replies belong to ingress, and a program's own datagrams to egress."""

@@ -14,8 +14,7 @@ from contextlib import closing
 from functools import partial
 from ipaddress import ip_address, ip_network
 
-from appswitch.gateway import accepting
-from appswitch.gateway.context import Context
+from appswitch.gateway.context import Context, log_rejection
 from appswitch.gateway.target import Target
 from appswitch.gateway.waiting_client import WaitingClient
 from appswitch.header import balancer
@@ -46,7 +45,7 @@ class Ingress:
             def accept(client: tuple[bytes, int] | None) -> None:
                 self._dial(target, sock, client or peer)
 
-            inbound = Inbound(self._context, sock, balancer.read, accept, accepting.log_rejection)
+            inbound = Inbound(self._context, sock, balancer.read, accept, log_rejection)
             self._context.ingress.headers.read(inbound)
         else:
             self._dial(target, sock, peer)
@@ -62,7 +61,7 @@ class Ingress:
 
 def _record_outcome(context: Context, client: bytes, started_at: int, row: Service, code: int) -> None:
     """Record the outcome of an attempt to reach the instance `row`. `code` is its errno, or 0."""
-    context.flows.add(to_instance(unpack(client), row, "ingress").ended(code), started_at)
+    context.outcomes.add(to_instance(unpack(client), row, "ingress").ended(code), started_at)
 
 
 class _IngressDialer(Dialer):
@@ -120,7 +119,7 @@ class _IngressDialer(Dialer):
         self._sock.close()
 
     def _is_eligible(self, row: Service) -> bool:
-        return self._context.still_allows(self._client[0], row)  # a connection cut by policy must not fail over
+        return self._context.still_allows(self._client[0], row)  # a connection ended by policy must not fail over
 
     def _open(self) -> bool:
         row, address = self.row, self._client[0]
@@ -151,22 +150,22 @@ class _IngressDialer(Dialer):
             self._server = None
 
     def _hand_over(self, row: Service) -> bool:
-        """Pass the client's socket and addresses (`note`) over a connection (`carrier`) to a local Unix listener.
+        """Pass the client's socket and addresses to the instance, over a connection to its Unix listener.
 
         Return False if this is the last instance and its queue is full. The caller then connects to the instance's TCP
         port, where the connection can wait. Raises OSError on failure.
         """
         try:
-            carrier = handoff.open_carrier(row.listener)
+            channel = handoff.open_carrier(row.listener)
         except BlockingIOError:
             if self._rows:
                 raise
             return False
-        with closing(carrier):
+        with closing(channel):
             if row.uid != os.geteuid():
                 os.fchown(self._sock.fileno(), row.uid, -1)
             tcp.reset_on_close(self._sock)
             note = handoff.Note(INGRESS, *self._client, server_address(row, self._client[0]), row.port)
-            handoff.send(carrier, self._sock.fileno(), note)
+            handoff.send(channel, self._sock.fileno(), note)
         self._sock.close()
         return True

@@ -1,7 +1,8 @@
 """UDP ingress: forwards datagrams between outside clients and the instances (`rows`) of a published service.
 
 The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host; an epoch is the random id
-of one run of a relay. Each client's instance is saved (pinned) in a file, so that it survives a gateway restart.
+of one run of a relay, and `row.real` its address. Each client's instance is saved (pinned) in a file, so that it
+survives a gateway restart.
 """
 
 from __future__ import annotations
@@ -42,30 +43,23 @@ _DNS_PORT = 53
 #: The value of a pin: the conversation's instance (`_instance_id`), and the client's port as the server sees it.
 _PIN = struct.Struct("!16sH")
 
-_Client = tuple[socket.socket, Any]
-"""The published port's socket, and the client's address."""
+#: The fields of a reply: the relay's epoch, the server's address and port, and the client's address and port.
 _ReplyKey = tuple[bytes, bytes, int, bytes, int]
-"""The fields of a reply: the relay's epoch, the server's address and port, and the client's address and port."""
 
 
 @dataclass(slots=True)
 class _Conversation:
-    """The datagrams between one outside client and its instance.
+    """The datagrams between one outside client and its instance."""
 
-    `rows` holds that instance, then the failover candidates; it is empty if the client was refused. `validated_against`
-    is the list of instances with which `rows` was last checked. `first_payload` is saved for a failover until a reply
-    arrives. `pin` is the key in `Pins`. `visible_port` is the client's port as the server sees it. `hop` addresses the
-    instance's relay.
-    """
-
-    client: _Client
-    rows: list[Service]
-    validated_against: list[Service]
+    sock: socket.socket  # of the published port
+    address: Any  # of the client, as recvfrom() returns it
+    rows: list[Service]  # the instance, then the failover candidates; empty if the client was refused
+    validated_against: list[Service]  # the list of all instances with which `rows` was last checked
     started_at: float
-    first_payload: bytes | None
-    pin: bytes
-    visible_port: int
-    hop: RemotePeer | None = None
+    first_payload: bytes | None  # saved for a failover, until a reply arrives
+    pin: bytes  # its key in `Pins`
+    visible_port: int  # the client's port as the server sees it
+    peer: RemotePeer | None = None  # the instance's relay
 
 
 class IngressDatagrams:
@@ -73,7 +67,7 @@ class IngressDatagrams:
 
     def __init__(self, context: Context, relays: PeerRelays) -> None:
         self._context, self._relays = context, relays
-        self._by_client: OrderedDict[_Client, _Conversation] = OrderedDict()
+        self._by_client: OrderedDict[tuple[socket.socket, Any], _Conversation] = OrderedDict()
         self._by_reply_key: dict[_ReplyKey, _Conversation] = {}
         self._random = Random()
         # Twice the limit, so that the previous gateway process's conversations fit beside this one's.
@@ -92,27 +86,25 @@ class IngressDatagrams:
             if conversation is not None and not self._revalidate(conversation, target):
                 self._forget(conversation)
                 conversation = None
-            conversation = conversation or self._start_conversation((sock, address), target, payload)
-            self._by_client.move_to_end(conversation.client)
+            conversation = conversation or self._start_conversation(sock, address, target, payload)
+            self._by_client.move_to_end((sock, address))
             self._send(conversation, payload)
 
     def _revalidate(self, conversation: _Conversation, target: Target) -> bool:
         """Return whether the conversation can keep its instance. If that instance's relay has restarted, follow it."""
-        if conversation.hop is None:
+        if conversation.peer is None:
             return time.monotonic() - conversation.started_at < _REFUSAL_TTL
-        instances = target.instances(conversation.hop.source)
+        instances = target.instances(conversation.peer.source)
         if instances is conversation.validated_against:
             return True
         current = {_instance_id(row): row for row in instances}
         row = current.get(_instance_id(conversation.rows[0]))
-        if row is None or not self._may_stay(conversation.hop.source, row, instances):
+        if row is None or not self._may_stay(conversation.peer.source, row, instances):
             return False
         others = (current.get(_instance_id(other)) for other in conversation.rows[1:])
-        conversation.validated_against, conversation.rows = (
-            instances,
-            [row, *(other for other in others if other and other.state in OPEN)],
-        )
-        if (row.real, row.epoch) != (conversation.hop.address, conversation.hop.epoch):
+        conversation.rows = [row, *(other for other in others if other and other.state in OPEN)]
+        conversation.validated_against = instances
+        if (row.real, row.epoch) != (conversation.peer.address, conversation.peer.epoch):
             self._route(conversation)
         return True
 
@@ -130,73 +122,72 @@ class IngressDatagrams:
         """Return the instance that the previous gateway process pinned, in a list, if the client may still use it."""
         instances = target.instances(client)
         rows = [row for row in instances if _instance_id(row) == instance and self._may_stay(client, row, instances)]
-        return rows and list(self._context.flows.admit_outsider(client, rows, self._context.rule_prefix))
+        return rows and list(self._context.outcomes.admit_outsider(client, rows, self._context.rule_prefix))
 
-    def _start_conversation(self, client: _Client, target: Target, payload: bytes) -> _Conversation:
+    def _start_conversation(self, sock: socket.socket, address: Any, target: Target, payload: bytes) -> _Conversation:
         """Start a conversation with a new client, and choose its instance. A refused client gets one without rows."""
-        context, address = self._context, pack(client[1][0])
+        context, client = self._context, pack(address[0])
         if len(self._by_client) >= context.settings.connections:
             self._forget(next(iter(self._by_client.values())))
         rows: list[Service] = []
-        pin, visible_port = digest(repr((client[0].getsockname()[:2], client[1][:2])).encode()), client[1][1]
+        pin, visible_port = digest(repr((sock.getsockname()[:2], address[:2])).encode()), address[1]
         # Source addresses can be forged, and the server would mistake a local or virtual one for a program's.
-        if is_local(address) or context.table.names_of(vip_behind(address)) is not None:
+        if is_local(client) or context.table.names_of(vip_behind(client)) is not None:
             context.counters.add("spoofed")
         else:
             if (pinned := self._pins.get(pin)) is not None:
                 instance, visible_port = _PIN.unpack(pinned)
-                rows = self._pinned_instance(address, target, instance)
-            rows = rows or [row for row in target.order(address) if context.hosts.reaches(row)]
+                rows = self._pinned_instance(client, target, instance)
+            rows = rows or [row for row in target.order(client) if context.hosts.reaches(row)]
         first_payload = payload if len(rows) > 1 and len(payload) <= _MAX_SAVED_PAYLOAD else None
-        conversation = _Conversation(client, rows, [], time.monotonic(), first_payload, pin, visible_port)
-        self._by_client[client] = conversation
+        conversation = _Conversation(sock, address, rows, [], time.monotonic(), first_payload, pin, visible_port)
+        self._by_client[sock, address] = conversation
         self._route(conversation)
         context.counters.add("gateway_in", bool(rows))
         return conversation
 
     def _route(self, conversation: _Conversation) -> None:
         """Point the conversation at the first of its rows and pin that instance. Without rows, only detach it."""
-        if conversation.hop is not None:
-            del self._by_reply_key[_reply_key(conversation.hop)]
+        if conversation.peer is not None:
+            del self._by_reply_key[_reply_key(conversation.peer)]
             self._pins.remove(conversation.pin)
-        conversation.hop = None
+        conversation.peer = None
         if not conversation.rows:
             return
-        row, client = conversation.rows[0], pack(conversation.client[1][0])
+        row, client = conversation.rows[0], pack(conversation.address[0])
         server = server_address(row, client)
-        self._context.flows.add(to_instance(unpack(client), row, "ingress"))
+        self._context.outcomes.add(to_instance(unpack(client), row, "ingress"))
 
         def is_taken(visible_port: int) -> bool:
             other = self._by_reply_key.get((row.epoch, server, row.port, client, visible_port))
-            if other is not None and other.client[0].fileno() < 0:  # its published port has been closed
+            if other is not None and other.sock.fileno() < 0:  # its published port has been closed
                 self._forget(other)
                 return False
             return visible_port == _DNS_PORT or other is not None
 
         visible_port = conversation.visible_port = free_port(conversation.visible_port, is_taken, self._random)
         if not is_taken(visible_port):
-            conversation.hop = RemotePeer(
-                row.real, row.epoch, DATA, row.instance, client, visible_port, server, row.port, row.tags
-            )
-            conversation.hop.party = (
-                None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
-            )
-            self._by_reply_key[_reply_key(conversation.hop)] = conversation
+            endpoints = client, visible_port, server, row.port
+            peer = conversation.peer = RemotePeer(row.real, row.epoch, DATA, row.instance, *endpoints, row.tags)
+            # A host that predates policies knows only groups, and must not be sent the client's identity.
+            peer.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
+            self._by_reply_key[_reply_key(peer)] = conversation
             self._pins.hold(conversation.pin, _PIN.pack(_instance_id(row), visible_port))
 
     def _send(self, conversation: _Conversation, payload: bytes) -> None:
-        if conversation.hop is not None:
+        if conversation.peer is not None:
             self._context.counters.add("gateway_bytes", len(payload))
-            self._relays.send(conversation.hop, payload)
+            self._relays.send(conversation.peer, payload)
 
     def _forget(self, conversation: _Conversation) -> None:
-        del self._by_client[conversation.client]
+        del self._by_client[conversation.sock, conversation.address]
         conversation.rows = []
         self._route(conversation)
 
     def cut(self) -> None:
+        """End the conversations that policy no longer allows."""
         for conversation in list(self._by_reply_key.values()):
-            if not self._context.still_allows(pack(conversation.client[1][0]), conversation.rows[0]):
+            if not self._context.still_allows(pack(conversation.address[0]), conversation.rows[0]):
                 self._forget(conversation)
 
     def on_reply(self, datagram: Datagram) -> None:
@@ -208,10 +199,10 @@ class IngressDatagrams:
             return
         if datagram.kind == ANSWER:
             conversation.first_payload = None
-            self._by_client.move_to_end(conversation.client)
+            self._by_client.move_to_end((conversation.sock, conversation.address))
             self._context.counters.add("gateway_bytes", len(datagram.payload))
             with suppress(OSError):  # the buffer is full or the port is closed: drop the datagram
-                conversation.client[0].sendto(datagram.payload, conversation.client[1])
+                conversation.sock.sendto(datagram.payload, conversation.address)
         elif datagram.kind == NOBODY:
             self._context.counters.add("passed_over")
             conversation.rows, conversation.validated_against = conversation.rows[1:], []
@@ -225,5 +216,5 @@ def _instance_id(row: Service) -> bytes:
     return host_id(row.host) + row.instance.to_bytes(8)
 
 
-def _reply_key(hop: RemotePeer) -> _ReplyKey:
-    return hop.epoch, hop.destination, hop.port, hop.source, hop.source_port
+def _reply_key(peer: RemotePeer) -> _ReplyKey:
+    return peer.epoch, peer.destination, peer.port, peer.source, peer.source_port

@@ -1,13 +1,18 @@
-"""Divides the gateway's file descriptors and pipes between ingress and egress, so neither starves the other. Pure."""
+"""Divides the gateway's file descriptors and pipes between ingress and egress, so that neither starves the other."""
 
 from __future__ import annotations
 
+import logging
 from typing import NamedTuple
 
 from appswitch.dns.inquiries import MAX_WAITING as MAX_QUERIES
-from appswitch.gateway.splice import MAX_PIPES
+from appswitch.gateway.splice import MAX_PIPES, Splices
+from appswitch.linux.event_loop import EventLoop
 from appswitch.model.gateway import GatewaySettings
-from appswitch.peer.header_reader import MAX_WAITING
+from appswitch.peer.header_reader import MAX_WAITING, HeaderReader
+from appswitch.table.counters import Counters
+
+log = logging.getLogger("appswitch.gateway")
 
 #: File descriptors reserved for everything but connections: pipes, published ports and the service table.
 RESERVED_FDS = 2 * MAX_PIPES + 256
@@ -36,3 +41,39 @@ def divide(settings: GatewaySettings, max_fds: int) -> tuple[DirectionLimits, Di
         DirectionLimits(max(1, min(settings.connections, max_ingress)), pipes, headers),
         DirectionLimits(max(1, min(settings.connections, max_egress)), MAX_PIPES - pipes, headers, queries),
     )
+
+
+class Direction:
+    """Tracks the TCP connections of ingress or of egress, and enforces their limit.
+
+    `dialing` counts the connections that are not yet forwarded. `remedy` is the advice logged at the limit.
+    """
+
+    def __init__(self, name: str, limits: DirectionLimits, remedy: str, loop: EventLoop, counters: Counters) -> None:
+        self._name, self.limits, self._remedy, self._counters = name, limits, remedy, counters
+        self.splices = Splices(loop, counters, limits.pipes)
+        #: Connections that await a header are limited separately, so unauthenticated peers cannot crowd out others.
+        self.headers = HeaderReader(limits.headers)
+        self.dialing = 0
+
+    @property
+    def open_count(self) -> int:
+        return self.dialing + self.splices.count
+
+    @property
+    def is_idle(self) -> bool:
+        return not (self.open_count or self.headers.waiting)
+
+    def make_room(self) -> bool:
+        """Return whether one more connection fits. At the limit, try to evict one that has carried no data yet."""
+        limit = self.limits.connections
+        if self.open_count < limit:
+            return True
+        self._counters.add("gateway_full")
+        log.warning(
+            "the gateway has reached its limit of %d connections for %s, and resets some: %s",
+            limit,
+            self._name,
+            self._remedy,
+        )
+        return self.splices.evict()

@@ -1,26 +1,36 @@
-"""Opens and closes the gateway's ingress sockets: one for each published port at each of the gateway's addresses."""
+"""Opens and closes the gateway's ingress sockets: one for each published port at each of the gateway's addresses.
+
+A publication is a program's request for such a port, and a `Target` is the service behind it.
+"""
 
 from __future__ import annotations
 
+import _socket
 import logging
 import os
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from socket import SO_ACCEPTCONN, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.gateway.context import Context
-from appswitch.gateway.ingress_port import Admit, IngressPort
+from appswitch.gateway.context import BACKLOG, Context
 from appswitch.gateway.stored_sockets import StoredSockets
 from appswitch.gateway.target import Target
 from appswitch.linux.addresses import InterfaceAddress
 from appswitch.linux.timers import Timer
 from appswitch.model.exposure import ANY4, ANY6
-from appswitch.model.publication import GatewayPort, Publication
+from appswitch.model.publication import GatewayPort, Publication, client_families
 from appswitch.model.service import TCP
 
 log = logging.getLogger("appswitch.gateway")
 
 #: Seconds between checks while a port refuses clients, in case a table writer died before it could wake this process.
 _RECHECK_INTERVAL = 30.0
+#: Seconds before a port listens again after the previous gateway process shut it down on exit.
+_REOPEN_DELAY = 0.1
+
+Admit = Callable[[Target, _socket.socket, str, int], None]
 
 
 def select_addresses(selectors: Sequence[str], assigned: Sequence[InterfaceAddress]) -> list[str]:
@@ -55,9 +65,11 @@ class Ports:
 
     def reconcile(self, holders: Mapping[str, Sequence[Publication]], addresses: Sequence[str]) -> dict[str, str]:
         """Open exactly the ports in `holders` (port name to the requests for it). Return each failure's error."""
-        wanted = {f"{name} {ip}": (ip, publications) for name, publications in holders.items() for ip in addresses}
         wanted = {
-            key: (ip, publications) for key, (ip, publications) in wanted.items() if publications[0].port.opens_at(ip)
+            f"{name} {ip}": (ip, publications)
+            for name, publications in holders.items()
+            for ip in addresses
+            if publications[0].port.opens_at(ip)
         }
         for key in self._open.keys() - wanted.keys():
             self._stored.close(key, self._remove(key))
@@ -109,9 +121,53 @@ class Ports:
             return socket.socket(fileno=inherited[0])
         with socket.socket(family, socket.SOCK_STREAM if port.proto == TCP else socket.SOCK_DGRAM) as unbound:
             if port.proto == TCP:
-                unbound.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)  # earlier connections may still use it
+                unbound.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)  # earlier connections may still use it
             unbound.bind((address, port.outer))
             sock = unbound.dup()
         sock.setblocking(False)
         self._stored.store(key, [sock.fileno()])
         return sock
+
+
+class IngressPort:
+    """A published TCP port at one address. It listens only while an instance of the service can take its clients.
+
+    Otherwise it stays bound, so that no other process can take the port, and the kernel refuses clients. Load balancers
+    and clients with several addresses try the next address after a refusal, which they would not do after a reset. A
+    socket from the previous gateway process may already be listening.
+    """
+
+    def __init__(self, context: Context, sock: socket.socket, target: Target, admit: Admit) -> None:
+        self._sock, self._target = sock, target
+        self._families = client_families(context.settings.balancers, v4=sock.family == socket.AF_INET)
+        self._reopen = Timer(context.loop, self.update)
+        self._acceptor = context.acceptor(sock, partial(admit, target), lambda: self._reopen.start(_REOPEN_DELAY))
+
+    def update(self) -> bool:
+        """Listen or refuse, depending on the current instances. Return whether the port is listening."""
+        sock, should_listen = self._sock, any(self._target.is_served(v4=v4) for v4 in self._families)
+        is_listening = bool(sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN))
+        if should_listen and (is_listening or self._listen()):
+            self._acceptor.start()
+            return True
+        self.stop()
+        if is_listening:
+            with suppress(OSError):  # the previous gateway process has just shut it down
+                sock.shutdown(socket.SHUT_RDWR)
+        sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)  # otherwise another process could bind the port
+        return False
+
+    def stop(self) -> None:
+        """Stop accepting, and leave the socket as it is."""
+        self._reopen.cancel()
+        self._acceptor.stop()
+
+    def _listen(self) -> bool:
+        try:
+            self._sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)  # earlier connections may still use the port
+            self._sock.listen(BACKLOG)
+        except OSError as error:
+            address, port = self._sock.getsockname()[:2]
+            log.warning("the gateway cannot listen on port %d at %s, and will retry: %s", port, address, error.strerror)
+            return False
+        return True

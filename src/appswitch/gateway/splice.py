@@ -13,15 +13,16 @@ import _socket
 import fcntl
 import os
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
 from select import EPOLLERR, EPOLLHUP, EPOLLIN, EPOLLOUT, EPOLLPRI
 from socket import IPPROTO_TCP, SO_LINGER, SOL_SOCKET
 
-from appswitch.gateway.linger import Linger
 from appswitch.linux import tcp_queues
 from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.timers import Timer, Timers
 from appswitch.peer.tcp import END_AT_CLOSE, RESET_AT_CLOSE, has_failed, unanswered_probes
 from appswitch.table.counters import Counters
 
@@ -31,10 +32,13 @@ MAX_PIPES, PIPE_SIZE = 48, 1 << 20
 KEEPALIVE_IDLE = 300
 #: The same after the peer's FIN. A peer that has fully closed answers a probe with a reset after tcp_fin_timeout.
 HALF_CLOSED_KEEPALIVE_IDLE = 65
+#: Seconds for which data that preceded a reset waits for a receiver that reads none of it.
+LINGER_TIMEOUT = 2.0
+_FIRST_INTERVAL, _MAX_INTERVAL = 0.001, 0.5  # seconds between the polls of `Linger`
 _READ = EPOLLIN | EPOLLPRI
 _SPLICE_FLAGS = os.SPLICE_F_MOVE | os.SPLICE_F_NONBLOCK
 _PEEK, _DISCARD, _URGENT = int(socket.MSG_PEEK), int(socket.MSG_TRUNC), int(socket.MSG_OOB)
-_UNWATCHED = -1
+_UNWATCHED = -1  # in place of epoll events, for a socket that is not registered
 
 Pipe = tuple[int, int]
 
@@ -46,7 +50,7 @@ class Splices:
         self.loop, self.counters = loop, counters
         self.count = 0
         self.free_pipes: list[Pipe] = []
-        self.pipe_allowance = pipes
+        self.pipe_allowance = pipes  # how many more may be created
         self.buffer = memoryview(bytearray(1 << 16))
         #: The client side of each pair that has carried no data yet, oldest first, with its `retry` callback.
         self.unused: dict[_Side, Callable[[], None] | None] = {}
@@ -310,3 +314,32 @@ class _Side:
                 os.close(side.pipe[1])
                 splices.pipe_allowance += 1
             del side.other
+
+
+class Linger:
+    """Waits, before a pair is closed, until the peer has acknowledged its last data. The kernel has no event for this.
+
+    It polls `remaining`, which returns the undelivered bytes, and calls `done` with whether all were delivered. The
+    wait ends when none remain, or when their number is unchanged for `LINGER_TIMEOUT` and `may_expire` is true.
+    """
+
+    def __init__(
+        self, timers: Timers, remaining: Callable[[], int], may_expire: Callable[[], bool], done: Callable[[bool], None]
+    ) -> None:
+        self._remaining, self._may_expire, self._done = remaining, may_expire, done
+        self._timer = Timer(timers, self.check)
+        self._interval, self._last_remaining, self._deadline = _FIRST_INTERVAL, 0, 0.0
+
+    def check(self) -> None:
+        """Poll once, and either finish or schedule the next poll. The first call starts the wait."""
+        remaining, now = self._remaining(), time.monotonic()
+        if remaining != self._last_remaining:
+            self._last_remaining, self._deadline = remaining, now + LINGER_TIMEOUT
+        if not remaining or (now >= self._deadline and self._may_expire()):
+            self._done(not remaining)
+        else:
+            self._timer.start(self._interval)
+            self._interval = min(2 * self._interval, _MAX_INTERVAL)
+
+    def cancel(self) -> None:
+        self._timer.cancel()

@@ -15,7 +15,7 @@ from appswitch.peer.balancer import Balancer
 
 
 class Target:
-    """The service behind one published port. Its instances are cached by address family (True means IPv4)."""
+    """The service behind one published port. Its instances (table rows) are cached by family: True means IPv4."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
@@ -74,9 +74,9 @@ class Target:
         rows = [row for row in instances if row.state in states.OPEN]
         if not rows:
             context.counters.add("gateway_refused")
-            context.flows.add(self._flow(client).refused(refusal_reason(instances)))
+            context.outcomes.add(self._flow(client).refused(refusal_reason(instances)))
             return []
-        rows = context.flows.admit_outsider(client, rows, context.rule_prefix)
+        rows = context.outcomes.admit_outsider(client, rows, context.rule_prefix)
         if not rows:
             return []
         ordered = self._balancer.order_for(rows, client)

@@ -6,7 +6,7 @@ import _socket
 import select
 from collections.abc import Callable
 
-from appswitch.gateway.linger import LINGER_TIMEOUT
+from appswitch.gateway.splice import LINGER_TIMEOUT
 from appswitch.linux import tcp_queues
 from appswitch.linux.event_loop import EventLoop
 from appswitch.peer import tcp

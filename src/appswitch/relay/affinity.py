@@ -1,6 +1,7 @@
 """Remembers which instance (one program's UDP port) serves each UDP conversation, even across a restart of a relay.
 
-Each such record is a "pin", stored by `pins.py`. A `Key` is a datagram's addresses and ports.
+Each such record is a "pin", stored by `pins.py`. A `Key` is a datagram's addresses and ports, and a flow is a
+conversation's entry in the connection tracking table.
 """
 
 from __future__ import annotations
@@ -11,11 +12,11 @@ from appswitch.relay.pins import Pins, digest
 from appswitch.relay.program import RelayProgram
 from appswitch.table.codec import OWN_HOST_ID, host_id
 
-_CLIENT, _SERVER = b"c", b"s"
+_CLIENT, _SERVER = b"c", b"s"  # the role of the program that sends the datagrams with a pin's key
 
 
 class PinnedInstance:
-    """The program that a pin names: a host and a program id."""
+    """The program that a pin names: `value` is a host's id and a program's id, in 8 bytes each."""
 
     def __init__(self, value: bytes) -> None:
         self._host, self.program = value[:8], int.from_bytes(value[8:16])

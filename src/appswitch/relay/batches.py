@@ -1,4 +1,4 @@
-"""Splits and builds UDP batches: packets that hold several datagrams (segmentation offload, see linux.vnet). Pure."""
+"""Splits and builds UDP batches: packets that hold several datagrams (segmentation offload, see linux.vnet)."""
 
 from __future__ import annotations
 
@@ -28,10 +28,10 @@ def _with_payload(packet: Packet, payload: bytes) -> bytes:
     if len(packet.source) == 16:
         checksum = packets.udp_sum(packet.source, packet.destination, datagram)
         datagram = datagram[:6] + checksum.to_bytes(2, "big") + payload
-    return with_length(packet.raw[: packet.l4_offset], length) + datagram
+    return _with_length(packet.raw[: packet.l4_offset], length) + datagram
 
 
-def with_length(header: bytes, length: int) -> bytes:
+def _with_length(header: bytes, length: int) -> bytes:
     """Return the IP header, updated for a payload of `length` bytes."""
     if header[0] >> 4 == 6:
         return header[:4] + (len(header) - _V6_HEADER + length).to_bytes(2, "big") + header[6:]
@@ -52,6 +52,6 @@ def coalesce(frames: Sequence[bytes], ip_offset: int, udp_offset: int) -> list[b
     checksum = (total & 0xFFFF) + (total >> 16)
     datagram = first[udp_offset : udp_offset + 4] + new_length.to_bytes(2, "big") + checksum.to_bytes(2, "big")
     return [
-        with_length(first[ip_offset:udp_offset], new_length) + datagram,
+        _with_length(first[ip_offset:udp_offset], new_length) + datagram,
         *[frame[payload_offset:] for frame in frames],
     ]

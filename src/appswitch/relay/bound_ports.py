@@ -1,8 +1,9 @@
 """Publishes the UDP ports that programs have bound as rows of the service table, for other hosts, `services` and DNS.
 
-A worker reports each bind(2) on `udp.sock`, and the kernel reports each destroyed socket (sock_diag). Either makes the
-relay scan the program's sockets again. There is no polling; timers only rate-limit a program that changes its sockets
-very often. Local traffic does not depend on these rows: `datagrams.py` asks the kernel for each new conversation.
+A worker (the process that handles a program's system calls) reports each bind(2) on `udp.sock`, and the kernel reports
+each destroyed socket (sock_diag). Either makes the relay scan the program's sockets again. There is no polling; timers
+only rate-limit a program that changes its sockets very often. Local traffic does not depend on these rows:
+`datagrams.py` asks the kernel for each new conversation. A cookie is the kernel's id of a socket.
 """
 
 from __future__ import annotations
@@ -20,11 +21,13 @@ from functools import partial
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
-from appswitch.model.address import MAPPED, is_loopback
+from appswitch.model.address import is_loopback
 from appswitch.model.relay_messages import Bound, RelayAnswer, WhoListens, WillBind
 from appswitch.model.service import UDP, Service, instance_number
+from appswitch.relay.conntrack import FlowTable
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.loopback_rules import Socket
+from appswitch.relay.packets import table_form
 from appswitch.relay.peer_relays import PeerRelays
 from appswitch.relay.program import RelayProgram
 from appswitch.table.store import Table
@@ -44,9 +47,8 @@ log = logging.getLogger("appswitch.relay")
 class BoundPorts:
     """Tracks the bound UDP ports of all programs.
 
-    `on_port_closed` receives a program and a port that it no longer has bound. `on_query` receives workers' queries
-    about TCP listeners (`listener_queries.py`), which use the same socket, and a function that sends the answer.
-    `on_ports` receives a program and all the ports that it serves beyond loopback.
+    `on_query` receives workers' queries about TCP listeners, which use the same socket, and a function that sends the
+    answer. `on_ports` receives a program and all the ports that it serves beyond loopback.
     """
 
     def __init__(
@@ -56,26 +58,25 @@ class BoundPorts:
         run_dir: str,
         relays: PeerRelays,
         loopback: Loopback,
-        on_port_closed: Callable[[RelayProgram, int], None],
-        on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None] = lambda question, answer: None,
-        on_ports: Callable[[RelayProgram, list[int]], None] = lambda program, ports: None,
+        flows: FlowTable,
+        on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None],
+        on_ports: Callable[[RelayProgram, list[int]], None],
     ) -> None:
-        self._on_ports = on_ports
-        self._on_query, self._loopback = on_query, loopback
+        self._loop, self._table, self._relays, self._loopback, self._flows = loop, table, relays, loopback, flows
+        self._on_query, self._on_ports = on_query, on_ports
         loopback.on_stale = self._scan_now
-        self._loop, self._table, self._relays, self._on_port_closed = loop, table, relays, on_port_closed
         #: For each program, the cookies of the sockets that it bound to an explicit port.
         self._explicit_cookies: dict[RelayProgram, set[int]] = {}
         self._by_id: dict[int, RelayProgram] = {}
-        self._watched: set[RelayProgram] = set()
+        self._watched: set[RelayProgram] = set()  # those for which the kernel reports destroyed sockets
         #: The timer of each program's pending scan, and the earliest time for its next one.
         self._scan_timers: dict[RelayProgram, int] = {}
         self._not_before: dict[RelayProgram, float] = {}
-        self._path = os.path.join(run_dir, relay_messages.SOCKET)
+        path = os.path.join(run_dir, relay_messages.SOCKET)
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         with suppress(FileNotFoundError):
-            os.unlink(self._path)
-        self._socket.bind(self._path)
+            os.unlink(path)
+        self._socket.bind(path)
         loop.watch(self._socket.fileno(), select.EPOLLIN, self._on_message)
 
     def attach(self, program: RelayProgram) -> None:
@@ -183,7 +184,7 @@ class BoundPorts:
         explicit_sockets, served = [], []
         for sock in sorted(sockets):
             if sock.cookie in explicit or sock.port not in _EPHEMERAL:
-                address = MAPPED + sock.address if len(sock.address) == 4 else sock.address
+                address = table_form(sock.address)
                 explicit_sockets.append(Socket(address, sock.port, sock.dual))
                 if not sock.connected and not is_loopback(address):
                     served.append(sock.port)
@@ -207,22 +208,18 @@ class BoundPorts:
             self._table.delete_services(stale)
             still_bound = {sock.port for sock in sockets}
             for port in {row.port for row in stale} - still_bound:
-                self._on_port_closed(program, port)
+                self._flows.port_closed(program.id, port)
         existing = {(row.bound, row.port): row for row in rows}
         for (address, port), sock in wanted.items():
             old = existing.get((address, port))
-            row = self._row(program, address, port, sock) if old is None else old
+            row = _new_row(program, address, sock) if old is None else old
             assert program.identity is not None
+            # `real` and `epoch` tell other hosts where this relay is, and which run of it.
             row = replace(row, tags=program.identity.tags, real=self._relays.address, epoch=self._relays.epoch)
             if row != old:
                 self._table.put_service(row)
 
-    def _row(self, program: RelayProgram, address: bytes, port: int, sock: UdpSocket) -> Service:
-        return program.row(
-            port,
-            address,
-            instance=instance_number(program.id, sock.cookie),
-            dual=sock.dual,
-            cookie=sock.cookie,
-            since=time.time(),
-        )
+
+def _new_row(program: RelayProgram, address: bytes, sock: UdpSocket) -> Service:
+    row, instance = program.service_row(sock.port, address), instance_number(program.id, sock.cookie)
+    return replace(row, instance=instance, dual=sock.dual, cookie=sock.cookie, since=time.time())

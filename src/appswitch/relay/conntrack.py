@@ -1,18 +1,22 @@
-"""The connection tracking table: remembers where the datagrams of each UDP conversation go, in both directions. Pure.
+"""The connection tracking table: remembers where the datagrams of each UDP conversation go, in both directions.
 
-One instance must serve a whole conversation, and its replies must find their way back, as in a NAT (RFC 4787, RFC
-7857). There is no idle timeout, because a server may send something after hours. Instead the number of conversations is
-limited. At the limit, those whose sockets are closed are evicted first, then the least recently used.
+A flow is one conversation, and a hop one direction of it. One server must get a whole conversation, and its replies
+must find their way back, as in a NAT (RFC 4787, RFC 7857). There is no idle timeout, because a server may send
+something after hours. Instead the number of flows is limited. At the limit, those whose sockets are closed are evicted
+first, then the least recently used. This module does no I/O.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Hashable
+from dataclasses import dataclass, field
 from itertools import islice
 from math import inf
 from random import Random
 from typing import Any, NamedTuple
+
+from appswitch.relay.packets import FourTuple
 
 #: The limits on conversations that one owner has started, and on all of them. Each takes 0.9 to 1.4 KB.
 MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
@@ -20,63 +24,47 @@ MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
 _EPHEMERAL_PORTS = 32768, 60999  # ip_local_port_range
 _MAX_PORT_ATTEMPTS = 64
 
+#: A sender of datagrams: a program's id, or a label for another host or for the outside.
 Owner = Hashable
+#: A datagram's addresses, followed by its source and destination ports in two bytes each (`FourTuple.key`).
 Key = bytes
-"""A datagram's source and destination addresses and ports, as in its headers (see `packets.key`)."""
 
 
-class Rewrite(NamedTuple):
-    """The packed addresses and ports to which a datagram is rewritten."""
+class FlowParties(NamedTuple):
+    """The two sides of a flow, each a program, a container or a policy `Party`, and the server's port."""
 
-    source: bytes
-    source_port: int
-    destination: bytes
+    client: Any
+    server: Any
     port: int
 
 
+@dataclass(slots=True, eq=False)
 class UdpFlow:
-    """One conversation, started by `owner`. At `expires_at` it ends even if it is active.
+    """One conversation, started by `owner`. At `expires_at` it ends even if it is active."""
 
-    `keys` has the (owner, key) of each hop, the first datagram's first. `peer` is the caller's data on the other side.
-    `offload_countdown` counts the datagrams until the kernel may take over (`offload/`); 0 means never. `allowed` is
-    the (client, server, port) that policy allowed, for later rechecks. `pin` is the key of its saved instance
-    (`affinity.py`), and `checked_version` the service table's version when its route was last confirmed. `routed` means
-    that it goes to an address that a container engine assigned.
-    """
-
-    __slots__ = (
-        "allowed",
-        "checked_version",
-        "expires_at",
-        "keys",
-        "last_seen",
-        "offload_countdown",
-        "owner",
-        "peer",
-        "pin",
-        "routed",
-    )
-
-    def __init__(self, owner: Owner, last_seen: float, expires_at: float) -> None:
-        self.owner, self.last_seen, self.expires_at = owner, last_seen, expires_at
-        self.keys: list[tuple[Owner, Key]] = []
-        self.peer: Any = None
-        self.offload_countdown = self.checked_version = 0
-        self.pin, self.routed = b"", False
-        self.allowed: tuple[Any, Any, int] | None = None
+    owner: Owner
+    last_seen: float
+    expires_at: float
+    keys: list[tuple[Owner, Key]] = field(default_factory=list)  # of each hop, the first datagram's first
+    peer: Any = None  # the other side, if it is on another host
+    parties: FlowParties | None = None  # kept so that a later policy can be applied, if this host knows both
+    at_engine_address: bool = False  # it goes to an address that a container engine assigned, not to a virtual IP
+    pin: bytes = b""  # the key under which its choice of a server is saved (`affinity.py`)
+    checked_version: int = 0  # the service table's version when its route was last confirmed
+    offload_countdown: int = 0  # datagrams until the kernel may take over (`offload/`); 0 means never
 
 
+@dataclass(slots=True, eq=False)
 class Hop:
-    """One direction of a flow: matching datagrams go to `to` (opaque here), rewritten by `change` if there is one."""
+    """One direction of a flow. Its datagrams go to `to` (opaque here), with the addresses of `rewrite`, if any."""
 
-    __slots__ = ("change", "flow", "to")
-
-    def __init__(self, flow: UdpFlow, to: Any, change: Rewrite | None) -> None:
-        self.flow, self.to, self.change = flow, to, change
+    flow: UdpFlow
+    to: Any
+    rewrite: FourTuple | None
 
 
 class FlowTable:
-    """The table of all conversations. An owner is a program's id, or a label for other senders.
+    """The table of all conversations.
 
     `on_hop_removed` receives the `to` of each removed hop, and `on_drop` each dropped flow. `last_seen` returns when
     the kernel last forwarded a datagram of an offloaded flow. `is_open` returns whether the socket that sent datagrams
@@ -96,8 +84,8 @@ class FlowTable:
         self._on_hop_removed, self._max_per_owner, self._max_total = on_hop_removed, max_per_owner, max_total
         self._last_seen, self._on_drop, self._is_open = last_seen, on_drop, is_open
         self._hops: defaultdict[Owner, dict[Key, Hop]] = defaultdict(dict)
-        #: The hops that carry replies, by their key without its source port.
-        self._reply_hops: defaultdict[Owner, dict[Key, list[Hop]]] = defaultdict(dict)
+        #: The hops that match any source port, by their key without that port.
+        self._any_port_hops: defaultdict[Owner, dict[Key, list[Hop]]] = defaultdict(dict)
         self._started_by: defaultdict[Owner, dict[UdpFlow, None]] = defaultdict(dict)
         self._count = 0
 
@@ -111,6 +99,10 @@ class FlowTable:
         """Return the live table of one owner's hops. Do not modify it, or keep it after `remove_owner`."""
         return self._hops[owner]
 
+    def flows_of(self, owner: Owner) -> set[UdpFlow]:
+        """Return the flows in which the owner has a hop."""
+        return {hop.flow for hop in self._hops[owner].values()}
+
     def find(self, owner: Owner, key: Key, now: float) -> Hop | None:
         """Return the hop for a datagram and mark its flow as used. Return None if there is none, or it has expired."""
         hop = self._hops[owner].get(key)
@@ -123,8 +115,8 @@ class FlowTable:
         return hop
 
     def find_any_port(self, owner: Owner, key: Key) -> Hop | None:
-        """Return the newest reply hop that matches all but the source port: a TFTP server replies from a new one."""
-        hops = self._reply_hops[owner].get(_without_source_port(key)) if owner in self._reply_hops else None
+        """Return the newest `any_port` hop that matches but for the source port: TFTP servers reply from a new one."""
+        hops = self._any_port_hops[owner].get(_without_source_port(key)) if owner in self._any_port_hops else None
         return hops[-1] if hops else None
 
     def create(self, owner: Owner, now: float, lifetime: float = inf, limit: int | None = None) -> UdpFlow:
@@ -147,25 +139,25 @@ class FlowTable:
         oldest_first = sorted(flows, key=lambda flow: flow.last_seen)
         closed = (flow for flow in oldest_first if flow.expires_at <= now or not self._is_open(*flow.keys[0]))
         # Checking a socket takes about 10 µs, so no more are checked than necessary.
-        first = list(islice(closed, len(oldest_first) // 8 + 1))
-        for flow in list(dict.fromkeys([*first, *oldest_first]))[: len(oldest_first) // 8 + 1]:
+        count = len(oldest_first) // 8 + 1
+        for flow in list(dict.fromkeys([*islice(closed, count), *oldest_first]))[:count]:
             self.drop(flow)
 
     def add_hop(
-        self, flow: UdpFlow, owner: Owner, key: Key, to: Any, change: Rewrite | None = None, *, is_reply: bool = False
+        self, flow: UdpFlow, owner: Owner, key: Key, to: Any, rewrite: FourTuple | None = None, any_port: bool = False
     ) -> Hop:
         """Route the owner's datagrams with this key to `to`, as part of `flow`. Any flow that has the key is dropped.
 
-        If `is_reply` is true, the datagrams may also come from other source ports (see `find_any_port`).
+        With `any_port`, the owner may also send them from other source ports (see `find_any_port`).
         """
         hops = self._hops[owner]
         old = hops.get(key)
         if old is not None:
             self.drop(old.flow)
-        hop = hops[key] = Hop(flow, to, change)
+        hop = hops[key] = Hop(flow, to, rewrite)
         flow.keys.append((owner, key))
-        if is_reply:
-            self._reply_hops[owner].setdefault(_without_source_port(key), []).append(hop)
+        if any_port:
+            self._any_port_hops[owner].setdefault(_without_source_port(key), []).append(hop)
         return hop
 
     def drop(self, flow: UdpFlow) -> None:
@@ -180,23 +172,23 @@ class FlowTable:
         for owner, key in flow.keys:
             hop = self._hops[owner].pop(key, None)
             if hop is not None:
-                self._remove_reply_hop(owner, _without_source_port(key), hop)
+                self._remove_any_port_hop(owner, _without_source_port(key), hop)
                 self._on_hop_removed(hop.to)
         flow.keys = []
 
-    def _remove_reply_hop(self, owner: Owner, key: Key, hop: Hop) -> None:
-        reply_hops = self._reply_hops.get(owner, {})
-        listed = reply_hops.get(key, [])
+    def _remove_any_port_hop(self, owner: Owner, key: Key, hop: Hop) -> None:
+        by_key = self._any_port_hops.get(owner, {})
+        listed = by_key.get(key, [])
         if hop in listed:
             listed.remove(hop)
             if not listed:
-                del reply_hops[key]
+                del by_key[key]
 
     def remove_owner(self, owner: Owner) -> None:
         """Drop every flow in which this owner takes part."""
-        for flow in {hop.flow for hop in self._hops[owner].values()} | set(self._started_by[owner]):
+        for flow in self.flows_of(owner).union(self._started_by[owner]):
             self.drop(flow)
-        for table in (self._hops, self._reply_hops, self._started_by):
+        for table in (self._hops, self._any_port_hops, self._started_by):
             table.pop(owner, None)
 
     def port_closed(self, owner: Owner, port: int) -> None:

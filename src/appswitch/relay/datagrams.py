@@ -1,9 +1,11 @@
 """Routes the UDP datagrams that programs send: once per conversation, with the result kept in `conntrack.py`.
 
-No UDP call is trapped: what programs send arrives here as packets from their devices. A conversation (flow) leads to a
-program on this host, to another host's relay, or outside, and this file hands it to the module for that case. A hop is
-one direction of a flow, and `hop.to` its target. A row is an entry of the service table: one instance of a service. A
-pin is the saved choice of an instance, and an epoch is the random id of one run of a relay or gateway process.
+No UDP call is intercepted: what programs send arrives here as packets from their devices. A conversation (flow) leads
+to a program on this host, to another host's relay, or outside, and this file hands it to the module for that case.
+
+A hop is one direction of a flow, and `hop.to` its target. A row is an entry of the service table: one instance of a
+service. A pin is the saved choice of an instance. An epoch is the random id of one run of a relay or gateway process. A
+sandbox is the network namespace that an engine such as Docker made for a container.
 """
 
 from __future__ import annotations
@@ -12,11 +14,12 @@ import errno
 import random
 import struct
 import time
+from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import replace
-from typing import NamedTuple
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import ANSWER, DATA, Datagram
+from appswitch.header.datagram import ANSWER, DATA, TELL, Datagram
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import is_link_local
 from appswitch.model.containers import engine_tags
@@ -30,146 +33,131 @@ from appswitch.model.routing.balance import must_leave, undrained
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import UDP, PeerEndpoint, Service
-from appswitch.relay import packets
+from appswitch.model.states import CHECK, FAILING
+from appswitch.relay import packets, policy_changes
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.bound_ports import BoundPorts
-from appswitch.relay.conntrack import FlowTable, Hop, Key, Owner, Rewrite, UdpFlow
-from appswitch.relay.cut import Cuts, retag
+from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, Key, Owner, UdpFlow
 from appswitch.relay.egress_conversations import EgressConversations
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePeer, EnginePorts
 from appswitch.relay.fast_path import FastPath
-from appswitch.relay.health import HealthWatch
-from appswitch.relay.listener_queries import TCP_QUERY_SIZE, ListenerQueries
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.neighbours import Neighbours
 from appswitch.relay.offload.offload import Offload
-from appswitch.relay.packets import Packet, Reason
+from appswitch.relay.packets import FourTuple, Packet, Reason
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
-from appswitch.relay.program import PacketWriter, RelayProgram
+from appswitch.relay.program import RelayProgram
 from appswitch.relay.readdress import parse_icmp_error, rewrite
-from appswitch.relay.receiver_queries import ReceiverQueries, ReceiverQuery
+from appswitch.relay.receiver_queries import TCP_QUERY_SIZE, ListenerQueries, ReceiverQueries, ReceiverQuery
 from appswitch.relay.recording import ConversationRecorder
 from appswitch.relay.remote_conversations import DENIAL_TTL, MAX_CANDIDATES, RemoteConversations
 from appswitch.relay.sandbox_conversations import SandboxConversations
+from appswitch.table import gateways, records, sandboxes
 from appswitch.table.outcomes import Outcomes
+from appswitch.table.policy import CUT
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
-_MAX_FRAGMENTED = 8
+_MAX_FRAGMENTED = 8  # datagrams of one program whose fragments are in progress
 _MAX_ROUND_ROBINS = 65536
 
 
-class _Refused(NamedTuple):
-    """The target of a hop whose datagrams are all refused."""
-
-    reason: Reason
-
-
-def _is_by_gateway(to: object) -> bool:
-    """Return whether a hop's target is an egress gateway, which has neither a row nor a host name."""
-    return isinstance(to, RemotePeer) and to.kind == DATA and not to.row and not to.host
-
-
 class UdpRouter:
-    """The relay's UDP side: owns the flow table and all that uses it. `write` delivers a packet to a program."""
+    """The relay's UDP side: owns the flow table and all that uses it."""
 
-    def __init__(
-        self, loop: EventLoop, table: Table, stats: Stats, virtual_range: str, run_dir: str, write: PacketWriter
-    ) -> None:
-        self._table, self._stats, self._write = table, stats, write
-        self._outcomes = Outcomes(table, stats.add)
-        self._recorder = ConversationRecorder(table, self._outcomes)
-        self._offload = Offload(loop, stats)
+    def __init__(self, loop: EventLoop, table: Table, stats: Stats, virtual_range: str, run_dir: str) -> None:
+        self._loop, self._table, self._stats = loop, table, stats
+        self._programs: dict[Owner, RelayProgram] = {}
+        self._by_vip: dict[bytes, list[RelayProgram]] = {}
+        #: By program id. A program whose datagrams are not forwarded has none.
+        self.fast_paths: dict[int, FastPath] = {}
+        self._round_robin: dict[tuple[bytes, int], int] = {}
+        self._random = random.Random()
+
+        self._watchers = ExitStack()
+        self._watch(CUT, lambda: policy_changes.drop_forbidden(table, self._flows))
+        self._watch(CHECK, lambda: self._update_health(*self._programs.values()))
+        self._watch(sandboxes.KIND, lambda: self._sandboxes.update_all())
+        for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED):
+            self._watch(kind, self._on_gateways_change)
+
+        self._outcomes = outcomes = Outcomes(table, stats.add)
+        self._recorder = ConversationRecorder(table, outcomes)
+        self.offload = Offload(loop, stats)
         self.affinity = Affinity(run_dir)
-        self._flows = FlowTable(
+        self._flows = flows = FlowTable(
             lambda to: self._egress.on_hop_removed(to),
-            last_seen=self._offload.last_seen,
+            last_seen=self.offload.last_seen,
             on_drop=self._on_flow_dropped,
             is_open=self._is_open,
         )
-        self._egress = EgressConversations(loop, self._flows, stats, write, self._refuse, self._is_open)
-        self._relays = PeerRelays(loop, table, stats, self._on_remote_datagram)
-        self.gateways = DatagramGateways(loop, table, self._relays, self._gateways_changed)
-        self._listener_queries = ListenerQueries(self._relays, table, stats)
-        self._cuts = Cuts(loop, table, self._flows)
-        self._loopback = Loopback(loop, run_dir)
-        self._routes = Routes(table, virtual_range, self.gateways.all)
-        self._engine_ports = EnginePorts(
-            loop, table, self._outcomes, self._flows, write, self._routes.virtual, self._egress.release
-        )
+        self._egress = EgressConversations(loop, flows, stats, self._is_open)
+        self._relays = relays = PeerRelays(loop, table, stats, self._on_remote_datagram, self._publish_endpoint)
+        self.gateways = DatagramGateways(table, relays)
+        self._routes = routes = Routes(table, virtual_range, self.gateways.all)
+        self.neighbours = Neighbours(table, routes, outcomes)
+        self._listener_queries = ListenerQueries(relays, table, stats)
+        self._receiver_queries = ReceiverQueries(loop, relays, table, stats, self._on_receiver, self._on_no_receiver)
+        self._loopback = loopback = Loopback(loop, run_dir)
+        self._engine_ports = EnginePorts(loop, table, outcomes, flows, routes.virtual, self._egress.release)
         self._bound_ports = BoundPorts(
-            loop,
-            table,
-            run_dir,
-            self._relays,
-            self._loopback,
-            lambda program, port: self._flows.port_closed(program.id, port),
-            self._listener_queries.ask,
-            self._engine_ports.reconcile,
+            loop, table, run_dir, relays, loopback, flows, self._listener_queries.ask, self._engine_ports.reconcile
         )
-        self._programs: dict[Owner, RelayProgram] = {}
-        self._health = HealthWatch(loop, table, self._flows, self._offload, self._programs)
-        self._by_vip: dict[bytes, list[RelayProgram]] = {}
-        self._fast_paths: dict[int, FastPath] = {}
-        self.neighbours = Neighbours(table, self._routes, self._outcomes)
-        self._relays.on_new_epoch = self._publish_endpoint
-        self._round_robin: dict[tuple[bytes, int], int] = {}
-        self._random = random.Random()
-        self._local = LocalConversations(self._flows, self._loopback, self._offload, stats, self._random)
+        self._local = LocalConversations(flows, loopback, self.offload, stats, self._random)
         self._sandboxes = SandboxConversations(
-            loop,
-            table,
-            self._flows,
-            self._local,
-            self._loopback,
-            self._routes,
-            self._outcomes,
-            self._recorder,
-            self._execute,
+            table, flows, self._local, loopback, routes, outcomes, self._recorder, self._leave_or_refuse
         )
         self._remote = RemoteConversations(
-            self._flows,
-            self._relays,
-            table,
-            stats,
-            self._outcomes,
-            lambda address: self._by_vip.get(vip_behind(address), ()),
-            self._programs.get,
-            write,
-            self._refuse,
-            self._random,
-            self.affinity,
+            flows, relays, table, stats, outcomes, self._programs, self._programs_at, self._random, self.affinity
         )
-        self._receiver_queries = ReceiverQueries(
-            loop, self._relays, table, stats, self._on_receiver_found, self._on_no_receiver
-        )
-        self._remote.on_query_answer = self._on_query_answer
+
+    def _watch(self, kind: str, on_change: Callable[[], None]) -> None:
+        """Call `on_change` whenever the service table's records of this kind change, until `close`."""
+        watcher = self._table.records.watch(kind)
+
+        def on_readable() -> None:
+            watcher.clear()
+            on_change()
+
+        self._watchers.callback(watcher.close)
+        self._watchers.callback(self._loop.on_readable(watcher.fd, on_readable))
+
+    def _programs_at(self, address: bytes) -> list[RelayProgram]:
+        return self._by_vip.get(vip_behind(address), [])
 
     def _on_flow_dropped(self, flow: UdpFlow) -> None:
-        self._offload.forget(flow)
+        self.offload.forget(flow)
         self.affinity.forget(flow)
 
     def _on_remote_datagram(self, received: Datagram, address: tuple[str, int]) -> None:
         if received.kind == ANSWER and received.source == RESOLVER:
             self.gateways.on_dns_answer(received)
-        else:
+        elif received.kind != TELL:  # TELL is the answer to one of this relay's queries
             self._remote.on_datagram(received, address, time.monotonic())
+        elif len(received.payload) == TCP_QUERY_SIZE + 1:
+            self._listener_queries.on_answer(received)
+        else:
+            self._receiver_queries.on_answer(received, time.monotonic())
 
-    def _gateways_changed(self) -> None:
+    def _on_gateways_change(self) -> None:
         """Drop the conversations whose egress gateway is gone or has been replaced."""
+        self.gateways.reload()
         for program in [program for program in self._programs.values() if program.by_gateway]:
-            for flow in {hop.flow for hop in self._flows.hops(program.id).values() if _is_by_gateway(hop.to)}:
+            hops = self._flows.hops(program.id).values()
+            for flow in {hop.flow for hop in hops if isinstance(hop.to, RemotePeer) and hop.to.is_egress_gateway}:
                 if self.gateways.is_stale(program.id, flow.peer.destination, flow.peer.epoch):
                     self._flows.drop(flow)
 
-    def _on_query_answer(self, reply: Datagram, now: float) -> None:
-        """Pass another host's answer to the query that it belongs to, about a TCP listener or a UDP receiver."""
-        if len(reply.payload) == TCP_QUERY_SIZE + 1:
-            self._listener_queries.on_answer(reply)
-        else:
-            self._receiver_queries.on_answer(reply, now)
+    def _update_health(self, *programs: RelayProgram) -> None:
+        """Copy the results of health checks from the table to the programs."""
+        for program in programs:
+            check = self._table.marks.of(program.id).get(CHECK)
+            failing = check is not None and check.state in FAILING
+            if failing != program.failing:
+                program.failing = failing
+                self.offload.on_health_change(program, self._flows.hops(program.id).values())
 
     def join(self, node: LocalNode) -> None:
         """Apply this host's cluster settings. Call this at the start and whenever they change."""
@@ -186,23 +174,23 @@ class UdpRouter:
         if program.identity is not None:
             self._programs[program.id] = program
             self._by_vip.setdefault(program.identity.vip, []).append(program)
-            self._fast_paths[program.id] = FastPath(
-                program, self._flows.hops(program.id), self._remote, self._stats, self._offload.on_packet
+            self.fast_paths[program.id] = FastPath(
+                program, self._flows.hops(program.id), self._remote, self._stats, self.offload.on_packet
             )
             self._sandboxes.attach(program)
             self._loopback.attach(program)
             self._bound_ports.attach(program)
-            self._offload.attach(program)
-            self._health.update(program)
+            self.offload.attach(program)
+            self._update_health(program)
 
     def retag(self, program: RelayProgram, tags: Tags) -> None:
         if program.identity is not None:
             changed = {key for key, _ in set(tags) ^ set(program.identity.tags)}
             program.identity = replace(program.identity, tags=tags)
             self._bound_ports.on_retag(program)
-            retag(self._flows, program, tags)
+            policy_changes.retag(self._flows, program, tags)
             if changed & {engine_tags.NETWORK, engine_tags.ACCESS}:
-                self._cuts.on_networks_change(program)
+                policy_changes.drop_isolated(self._table, self._flows, program)
 
     def detach(self, program: RelayProgram) -> None:
         """Drop all state of a program that has ended. Call this before its descriptors are closed."""
@@ -211,10 +199,10 @@ class UdpRouter:
         self._loopback.detach(program)
         self._sandboxes.detach(program)
         self._receiver_queries.cancel_all(program)
-        self._fast_paths.pop(program.id, None)
+        self.fast_paths.pop(program.id, None)
         self._programs.pop(program.id, None)
         self._flows.remove_owner(program.id)
-        self._offload.detach(program)
+        self.offload.detach(program)
         program.fragments.clear()
         if program.identity is not None:
             siblings = self._by_vip.get(program.identity.vip, [])
@@ -225,29 +213,18 @@ class UdpRouter:
 
     def close(self) -> None:
         self._egress.close()
-        self._cuts.close()
-        self._sandboxes.close()
-        self._health.close()
+        self._watchers.close()
         self._bound_ports.close()
         self._relays.close()
-        self.gateways.close()
-        self._offload.close()
+        self.offload.close()
 
     # ---- Packets from programs ----
-
-    def fast_path(self, program: RelayProgram) -> FastPath | None:
-        """Return the program's fast path, or None if its datagrams are not forwarded."""
-        return self._fast_paths.get(program.id)
-
-    def settle(self, program: RelayProgram) -> None:
-        """Offload the program's waiting conversations, now that all of its queued packets have been forwarded."""
-        self._offload.settle(program)
 
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
         """Forward a program's UDP packet, or refuse it. Return True if it had to be routed, which is costly."""
         now = time.monotonic()
         key = packets.key(packet)
-        if key is None:
+        if key is None:  # a later fragment follows the first one
             fragment_state = program.fragments.get(packets.fragment_key(packet))
             if fragment_state is not None:
                 self._send(program, packet, *fragment_state, now=now)
@@ -274,23 +251,22 @@ class UdpRouter:
         to, identity = hop.to, program.identity
         if isinstance(to, RemotePeer) and not self._remote.is_current(to):
             return False
-        if hop.flow.allowed and isinstance(server := hop.flow.allowed[1], Party) and server.outside:
+        if hop.flow.parties and isinstance(server := hop.flow.parties.server, Party) and server.outside:
             if hop.flow.checked_version == (version := self._table.version()):
                 return True
             hop.flow.checked_version = version
             # A program may have claimed the address since.
             return self._table.names_of(packets.table_form(packet.destination)) is None
-        if (
-            not (isinstance(to, RelayProgram | RemotePeer) and to.failing)
-            or hop.flow.checked_version == self._table.version()
-        ):
+        is_failing = isinstance(to, RelayProgram | RemotePeer) and to.failing
+        if not is_failing or hop.flow.checked_version == self._table.version():
             return True
+        # The instance fails its health check. Leave it if a better one can take over.
         assert identity is not None
         hop.flow.checked_version = self._table.version()
         pinned, destination = self.affinity.pinned(program, key), packets.table_form(packet.destination)
         if pinned is None or vip_and_destination(identity, destination)[0] == identity.vip:
             return True
-        rows, known = self._receivers(program, destination, *struct.unpack_from("!HH", packet.raw, packet.l4_offset))
+        rows, known = self._receivers(program, packet.four_tuple)
         lookup = self._routes.lookup(program.caller, destination, packet.port, UDP, rows, known=known)
         decision = self._routes.decide(program.caller, lookup)
         others = decision.instances if isinstance(decision, Reach) else ()
@@ -303,15 +279,15 @@ class UdpRouter:
         to = hop.to
         if isinstance(to, RelayProgram):
             self._stats.add("datagrams", len(packet.payloads) or 1)
-            self._write(to, packet.raw if hop.change is None else rewrite(packet, hop.change), packet.offload)
-        elif isinstance(to, _Refused):
-            self._refuse(program, packet, to.reason)
+            to.write(packet.raw if hop.rewrite is None else rewrite(packet, hop.rewrite), packet.offload)
+        elif isinstance(to, Reason):  # a cached denial
+            program.refuse(packet, to)
         elif isinstance(to, RemotePeer):
             payloads = packet.payloads
             if packet.is_fragment and (payload := reassembler.add(packet)) is not None:
                 payloads = [payload]
             for payload in payloads:
-                self._remote.send(to, payload, packets.traffic_class(packet))
+                self._relays.send(to, payload, packets.traffic_class(packet))
         elif isinstance(to, EnginePeer):
             to.send(packet.payloads)
         else:
@@ -322,14 +298,8 @@ class UdpRouter:
         program = self._programs.get(owner)
         address_size = (len(key) - 4) // 2
         port, peer_port = struct.unpack_from("!HH", key, 2 * address_size)
-        return program is None or program.has_socket_for(
-            key[address_size : 2 * address_size], peer_port, key[:address_size], port
-        )
-
-    def _refuse(self, program: RelayProgram, packet: Packet, reason: Reason) -> None:
-        answer = packets.unreachable(packet, reason)
-        if answer is not None:
-            self._write(program, answer)
+        address, peer_address = key[:address_size], key[address_size:-4]
+        return program is None or program.has_socket_for(peer_address, peer_port, address, port)
 
     # ---- Routing new conversations ----
 
@@ -342,137 +312,129 @@ class UdpRouter:
         pinned = self.affinity.pinned(program, key)
         if pinned and pinned.is_local and pinned.program not in self._programs and self._table.program(pinned.program):
             return None  # this relay has just started and the instance is not attached yet: drop the datagram
-        if not pinned and (hop := self._resume_for_client(program, packet, key, now)) is not None:
+        sent = packet.four_tuple
+        if not pinned and (hop := self._resume_for_client(program, sent, now)) is not None:
             return hop
         self._recorder.begin()
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
-        destination = packets.table_form(packet.destination)
-        vip, visible = vip_and_destination(identity, destination)
-        is_own_vip, real_port = self._loopback.is_own(program, vip), port
-        if is_own_vip:
-            others, known = self._by_vip.get(vip, ()), True
-            rows, real_port = self._loopback.receivers(program, visible, source_port, port, others)
+        destination, port = packets.table_form(sent.destination), sent.port
+        vip, visible = vip_and_destination(identity, destination)  # `visible` is the address that the server sees
+        bound_port = None  # the server's port, if the program sends to one of its own addresses
+        if self._loopback.is_own(program, vip):
+            siblings, known = self._by_vip.get(vip, ()), True
+            rows, bound_port = self._loopback.receivers(program, visible, sent.source_port, port, siblings)
         else:
+            # The datagram may be a server's reply from a new port.
             reply_hop = None if pinned else self._flows.find_any_port(program.id, key)
-            if reply_hop is not None and isinstance(reply_hop.to, RelayProgram):
-                return self._local.begin_reply(program, packet, key, reply_hop, now)
-            if reply_hop is not None and is_link_local(vip):
-                return self._remote.open_flow(program, packet, key, reply_hop.to, now)
-            # Ask the peer's host first: that way a peer with its own address is reached through older versions too.
-            endpoints = identity.source_for(visible), visible, (source_port, port)
-            if reply_hop is not None and self._receiver_queries.begin(
-                program, packet, key, vip, *endpoints, now, reply_hop.to.epoch
-            ):
-                return None
-            rows, known = self._receivers(program, destination, source_port, port)
+            if reply_hop is not None:
+                if isinstance(reply_hop.to, RelayProgram):
+                    return self._local.begin_reply(program, sent, reply_hop, now)
+                if is_link_local(vip):
+                    return self._remote.open_flow(program, sent, reply_hop.to, now)
+                # Ask the peer's host first, so that a peer with its own address is reached through older versions too.
+                if self._receiver_queries.begin(program, packet, vip, visible, now, reply_hop.to.epoch):
+                    return None
+            rows, known = self._receivers(program, sent)
         if pinned:
             rows = undrained(rows, pinned.owns)
         caller = program.caller
         lookup = self._routes.lookup(caller, destination, port, UDP, rows, known=known)
-        if lookup.target is not None:
-            return self._sandboxes.begin(program, packet, key, lookup, now)
+        if lookup.target is not None:  # an address that a container engine assigned
+            return self._sandboxes.begin(program, packet, lookup, now)
         decision = self._routes.decide(caller, lookup)
         self._outcomes.audit_decision(decision, program.id, (destination, port))
-        if isinstance(decision, Reach):
+        if isinstance(decision, Reach):  # the instances that the program may use
             instances = [row for row in decision.instances if pinned and pinned.owns(row)] or decision.instances
             if len(instances) > 1:
                 turn = self._next_turn(instances[0].vip, port)
                 instances = balance.order(instances, turn, self._random, client=identity.vip) or instances
             for row in instances:
                 if row.remote:
-                    hop = self._remote.begin(program, packet, key, row, decision, now)
-                elif (server := self._program(row)) is not None:
-                    hop = self._local.begin(
-                        program, packet, key, server, decision, now, real_port if is_own_vip else None
-                    )
-                else:
+                    hop = self._remote.begin(program, sent, row, decision, now)
+                elif (server := self._program(row)) is None:
                     continue
+                elif bound_port is None:
+                    hop = self._local.begin(program, sent, server, decision, now)
+                else:
+                    hop = self._local.begin_at_own_address(program, sent, server, bound_port, decision, now)
                 self._recorder.reached(program, decision, row)
                 self.affinity.pin(hop.flow, program, key, row.host, row.instance)
                 return hop
             decision = Refuse(NO_LISTENER, service=instances[0].label)
-        elif isinstance(decision, Refuse) and known and vip != identity.vip:
-            source = identity.source_for(visible)
-            if self._receiver_queries.begin(program, packet, key, vip, source, visible, (source_port, port), now):
+        elif isinstance(decision, Refuse):  # another host may have a receiver that the table lacks
+            may_ask = known and vip != identity.vip
+            if may_ask and self._receiver_queries.begin(program, packet, vip, visible, now):
                 return None
-        return self._execute(program, packet, key, decision, now)
+        return self._leave_or_refuse(program, packet, decision, now)
 
-    def _execute(
-        self, program: RelayProgram, packet: Packet, key: bytes, decision: GoOutside | Deny | Refuse, now: float
+    def _leave_or_refuse(
+        self, program: RelayProgram, packet: Packet, decision: GoOutside | Deny | Refuse, now: float
     ) -> Hop | None:
         """Carry out a decision that reaches no instance: go outside, deny, or refuse."""
         if isinstance(decision, Deny | Refuse):
             self._recorder.rejected(program, packet, decision)
             if isinstance(decision, Deny):
-                return self._cache_denial(program, key, now)
-            self._refuse(program, packet, Reason.PORT if decision.error == errno.ECONNREFUSED else Reason.HOST)
+                return self._cache_denial(program, packet.four_tuple.key(), now)
+            program.refuse(packet, Reason.PORT if decision.error == errno.ECONNREFUSED else Reason.HOST)
             return None
         if isinstance(decision, ByGateway):
-            hop: Hop | None = self._begin_by_gateway(program, packet, key, decision, now)
+            hop: Hop | None = self._begin_by_gateway(program, packet.four_tuple, decision, now)
         else:
-            hop = self._begin_direct(program, packet, key, now)
+            hop = self._begin_direct(program, packet, now)
         if hop is not None:
-            hop.flow.allowed = program, outsider(packets.table_form(packet.destination)), packet.port
+            hop.flow.parties = FlowParties(program, outsider(packets.table_form(packet.destination)), packet.port)
             self._recorder.went_outside(program, packet, decision)
         return hop
 
-    def _resume_for_client(self, server: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+    def _resume_for_client(self, server: RelayProgram, sent: FourTuple, now: float) -> Hop | None:
         """If this is a reply to a local client from before a restart, reopen the conversation as that client."""
-        (source_port,) = struct.unpack_from("!H", packet.raw, packet.l4_offset)
-        client_key = packet.destination + packet.source + struct.pack("!HH", packet.port, source_port)
-        for client in self._by_vip.get(vip_behind(packets.table_form(packet.destination)), ())[:MAX_CANDIDATES]:
+        client_key = sent.reversed().key()
+        for client in self._programs_at(packets.table_form(sent.destination))[:MAX_CANDIDATES]:
             if self.affinity.is_pinned_to(client, client_key, server) and client_key not in self._flows.hops(client.id):
-                raw = packets.udp(packet.destination, packet.port, packet.source, source_port, b"")
-                if raw is not None and (request := packets.parse(raw)) is not None:
+                request = packets.datagram_packet(sent.reversed())
+                if request is not None:
                     self._route(client, request, client_key, now)
-                    return self._flows.find(server.id, key, now)
+                    return self._flows.find(server.id, sent.key(), now)
         return None
 
-    def _begin_direct(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+    def _begin_direct(self, program: RelayProgram, packet: Packet, now: float) -> Hop | None:
         """Start an outside conversation from this host. A container sends from its own bound port, if it has one."""
-        if program.sandbox:
+        if program.sandbox_id:
             self._bound_ports.catch_up(program)
-            if (hop := self._engine_ports.begin(program, packet, key, now)) is not None:
+            if (hop := self._engine_ports.begin(program, packet.four_tuple, now)) is not None:
                 self._stats.add("egress")
                 return hop
-        return self._egress.begin(program, packet, key, now)
+        return self._egress.begin(program, packet, now)
 
-    def _begin_by_gateway(
-        self, program: RelayProgram, packet: Packet, key: bytes, decision: ByGateway, now: float
-    ) -> Hop:
-        identity, destination = program.identity, packets.table_form(packet.destination)
+    def _begin_by_gateway(self, program: RelayProgram, sent: FourTuple, decision: ByGateway, now: float) -> Hop:
+        identity, destination = program.identity, packets.table_form(sent.destination)
         assert identity is not None
         gateway = self.gateways.pick(decision.gateways, program.id, identity.vip, destination)
         source = identity.source_for(destination)
-        peer = RemotePeer(gateway.real, gateway.epoch, DATA, 0, source, 0, destination, packet.port, identity.tags)
+        peer = RemotePeer(gateway.real, gateway.epoch, DATA, 0, source, 0, destination, sent.port, identity.tags)
         peer.party = decision.client
         self._stats.add("egress")
-        return self._remote.open_flow(program, packet, key, peer, now)
+        return self._remote.open_flow(program, sent, peer, now)
 
-    def _receivers(
-        self, program: RelayProgram, destination: bytes, source_port: int, port: int
-    ) -> tuple[list[Service], bool]:
+    def _receivers(self, program: RelayProgram, sent: FourTuple) -> tuple[list[Service], bool]:
         """Return the possible receivers on all hosts, and whether any program has the address (`known`).
 
         Local ones come from the kernel. The table's local rows, which have a socket `cookie`, may be outdated.
         """
         identity = program.identity
         assert identity is not None
-        vip, visible = vip_and_destination(identity, destination)
+        vip, visible = vip_and_destination(identity, packets.table_form(sent.destination))
         source = packets.packed(visible if vip == identity.vip else identity.source_for(visible))
         local_rows = [
-            other.row(port, visible)
+            other.service_row(sent.port, visible)
             for other in self._by_vip.get(vip, ())[:MAX_CANDIDATES]
-            if (vip != identity.vip or program.shares(other, visible))
-            and other.has_socket_for(source, source_port, other.local(visible), port)
+            if (vip != identity.vip or program.shares_address(other, visible))
+            and other.has_socket_for(source, sent.source_port, other.local_address(visible), sent.port)
         ]
-        rows, known = self._table.lookup(vip, port, UDP, client=identity, more=local_rows)
+        rows, known = self._table.lookup(vip, sent.port, UDP, client=identity, more=local_rows)
         if vip == identity.vip:
-            rows = [
-                row
-                for row in rows
-                if not row.remote or self._table.sandboxes.visible(identity, program.container, [row], visible)
-            ]
+            is_visible = self._table.sandboxes.visible
+            rows = [row for row in rows if not row.remote or is_visible(identity, program.container, [row], visible)]
+        # A remote row is usable only if it has the epoch and the address (`real`) of its host's relay.
         return [row for row in rows if not row.cookie and (not row.remote or (row.epoch and row.real[0]))], known
 
     def _program(self, row: Service) -> RelayProgram | None:
@@ -488,23 +450,19 @@ class UdpRouter:
     def _cache_denial(self, program: RelayProgram, key: bytes, now: float) -> Hop:
         """Cache a denial briefly, so that a program that keeps sending is not checked and recorded each time."""
         flow = self._flows.create(program.id, now, DENIAL_TTL)
-        return self._flows.add_hop(flow, program.id, key, _Refused(Reason.POLICY))
+        return self._flows.add_hop(flow, program.id, key, Reason.POLICY)
 
-    def _on_receiver_found(
-        self, query: ReceiverQuery, host: str, endpoint: PeerEndpoint, instance: int, now: float
-    ) -> None:
+    def _on_receiver(self, query: ReceiverQuery, host: str, endpoint: PeerEndpoint, instance: int, now: float) -> None:
         """Open the conversation to the receiver that another host has reported, and send the queued packets."""
         program, key, first = query.program, query.key, query.packets[0]
         assert program.identity is not None
-        endpoints = query.source, 0, query.destination, first.port
-        peer = RemotePeer(
-            *endpoint, DATA, instance, *endpoints, program.identity.tags, host=host, version=self._table.version()
-        )
+        addresses, tags = (query.source, 0, query.destination, first.port), program.identity.tags
+        peer = RemotePeer(*endpoint, DATA, instance, *addresses, tags, host=host, version=self._table.version())
         hop = self._flows.find(program.id, key, now)
         # The peer may have opened this same conversation meanwhile, as a client does after this relay restarts.
         if hop is None or not isinstance(hop.to, RemotePeer) or hop.to.epoch != endpoint.incarnation:
             self._recorder.found_remotely(program, first, host, instance)
-            hop = self._remote.open_flow(program, first, key, peer, now)
+            hop = self._remote.open_flow(program, first.four_tuple, peer, now)
             self.affinity.pin(hop.flow, program, key, host, instance)
         for packet in query.packets:
             self._send(program, packet, hop, packets.Reassembler(), now)
@@ -518,7 +476,7 @@ class UdpRouter:
         else:
             self._stats.add("refused")
         for packet in query.packets:
-            self._refuse(query.program, packet, reason)
+            query.program.refuse(packet, reason)
 
     # ---- ICMP errors ----
 
@@ -527,17 +485,13 @@ class UdpRouter:
         error = parse_icmp_error(packet)
         if error is None:
             return
-        key = error.destination + error.source + struct.pack("!HH", error.port, error.source_port)
-        hop = self._flows.find(program.id, key, time.monotonic())
+        reply = error.quoted.reversed()
+        hop = self._flows.find(program.id, reply.key(), time.monotonic())
         if hop is None:
             return
         if isinstance(hop.to, RelayProgram):
-            # Rebuild the datagram as its sender sent it, by applying the rewrite for replies.
-            reverse = hop.change or Rewrite(error.destination, error.port, error.source, error.source_port)
-            sent = packets.udp(reverse.destination, reverse.port, reverse.source, reverse.source_port, error.payload)
-            original = packets.parse(sent) if sent is not None else None
-            if original is not None:
-                self._refuse(hop.to, original, error.reason)
+            # The sender's datagram was the reverse of a reply as it would be delivered.
+            hop.to.refuse_earlier((hop.rewrite or reply).reversed(), error.reason, error.payload)
         elif isinstance(hop.to, RemotePeer):
             self._remote.report_error(hop.to, error.reason)
         if error.reason is Reason.PORT:

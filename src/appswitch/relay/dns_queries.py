@@ -28,7 +28,7 @@ Deliver = Callable[[bytes | None], None]
 
 
 @dataclass(frozen=True, slots=True)
-class _View:
+class _ScopedDirectory:
     """One program's view of the DNS directory: `find` resolves a name in that program's scope."""
 
     directory: NameDirectory
@@ -49,14 +49,14 @@ class _View:
 class DnsQueries:
     """Handles the DNS queries of all programs.
 
-    `decide` is `dns.answers.decide`, bound to the switch's settings. Without a `table`, names have no scopes.
+    `decide` is `dns.answers.decide`, bound to the switch's settings. The `asker` is the program that sent a query.
     """
 
     def __init__(
         self,
         timers: Timers,
         directory: NameDirectory,
-        table: Table | None,
+        table: Table,
         resolvers: Resolvers,
         stats: Stats,
         decide: Callable[..., Decision],
@@ -64,7 +64,7 @@ class DnsQueries:
         self._timers, self._directory, self._table = timers, directory, table
         self._resolvers, self._stats, self._decide = resolvers, stats, decide
         self._log_limiter = LogLimiter()
-        self._recording = None if table is None else DnsRecording(timers, table)
+        self.recording = DnsRecording(timers, table)
 
     def resolve(
         self,
@@ -83,14 +83,10 @@ class DnsQueries:
         submit = partial(self._resolvers.submit, program_id=program_id, program=asker, over_tcp=over_tcp, server=server)
         try:
             decision = self._decide(query, self._view(asker, self._find), over_tcp=over_tcp)
-            is_fallback = (  # the container engine's DNS is asked first, and the table's answer is only a fallback
-                isinstance(decision, Reply)
-                and asker is not None
-                and asker.engine_first
-                and not isinstance(
-                    self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp), Reply
-                )
-            )
+            is_fallback = False  # whether the container engine's DNS is asked first, and the table only if that fails
+            if isinstance(decision, Reply) and asker is not None and asker.engine_first:
+                override = self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp)
+                is_fallback = not isinstance(override, Reply)
         except Exception as error:  # a fault in the table must not stop DNS for other programs
             self._stats.add("faults")
             if self._log_limiter.should_log(None, repr(error), time.monotonic()):
@@ -100,39 +96,31 @@ class DnsQueries:
         if isinstance(decision, Ignore):
             deliver(None)
         elif not isinstance(decision, Reply):
-            submit(query, deliver=self._with_recording(asker, query, deliver))
+            submit(query, deliver=self.recording.watch(asker, query, deliver))
         elif is_fallback:
-            self._ask_engine_first(query, decision.message, submit, self._with_recording(asker, query, deliver))
+            self._ask_engine_first(query, decision.message, submit, self.recording.watch(asker, query, deliver))
         else:
             self._stats.add("dns_answered")
             deliver(decision.message)
-            self.record(asker, query, decision.message)
+            self.recording.record_table_answer(asker, query, decision.message)
             return decision.message
         return None
-
-    def record(self, asker: RelayProgram | None, query: bytes, reply: bytes) -> None:
-        if self._recording is not None and asker is not None:
-            self._recording.record_table_answer(asker, query, reply)
-
-    def _with_recording(self, asker: RelayProgram | None, query: bytes, deliver: OnAnswer) -> OnAnswer:
-        return deliver if self._recording is None or asker is None else self._recording.watch(asker, query, deliver)
 
     def _view(
         self, asker: RelayProgram | None, find: Callable[[RelayProgram, str], names.Match | None]
     ) -> NameDirectory:
-        """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its links."""
+        """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its aliases."""
         if asker is None:
             return self._directory
         view = self._directory
-        if self._table is not None and asker.identity is not None:
-            view = _View(view, partial(find, asker))
-        if asker.expected:
-            view = WithExpectedNames(view, asker.expected)
-        return WithAliases(view, asker.links) if asker.links else view
+        if asker.identity is not None:
+            view = _ScopedDirectory(view, partial(find, asker))
+        if asker.expected_names:
+            view = WithExpectedNames(view, asker.expected_names)
+        return WithAliases(view, asker.aliases) if asker.aliases else view
 
     def _find(self, asker: RelayProgram, name: str) -> names.Match | None:
         """Return what the name means to the asker, or None if it is unknown or ambiguous."""
-        assert self._table is not None
         assert asker.identity is not None
         matches = names.matches(self._table, name, asker.identity, asker.container)
         if len(matches) > 1 and self._log_limiter.should_log(0, name, time.monotonic()):
@@ -142,7 +130,6 @@ class DnsQueries:
 
     def _find_override(self, asker: RelayProgram, name: str) -> names.Match | None:
         """Like `_find`, but only for names that take precedence over the DNS of the asker's container engine."""
-        assert self._table is not None
         assert asker.identity is not None
         assert asker.container is not None
         overrides = names.overrides_engine(self._table, name, asker.identity, asker.container)
@@ -152,11 +139,12 @@ class DnsQueries:
         self, query: bytes, from_table: bytes, submit: Callable[..., None], deliver: OnAnswer
     ) -> None:
         """Ask the container engine's resolver, with `from_table` as the fallback answer (see `dns.engine_first`)."""
-        sibling = engine_first.sibling(query)
+        sibling = engine_first.sibling(query)  # the same query for the other address family
         answers = engine_first.CandidateAnswers(from_table, sibling is not None)
         done = False
 
         def on_result(field: str, value: bytes | bool) -> None:
+            """Set one field of `answers`, and deliver the answer as soon as it is decided."""
             nonlocal done
             setattr(answers, field, value)
             if not done and (answer := answers.choose()) is not None:

@@ -30,7 +30,10 @@ _ADDRESS_SIZES = {dns.A: 4, dns.AAAA: 16}
 
 
 class DnsRecording:
-    """Observes DNS answers. Its flow records have their own file, so they never displace denials."""
+    """Observes the DNS answers that programs (askers) get.
+
+    A failed lookup becomes a flow record. These records have their own file, so they never displace denials.
+    """
 
     def __init__(self, timers: Timers, table: Table) -> None:
         self._table = table
@@ -49,32 +52,32 @@ class DnsRecording:
     def _addresses(self) -> dns_names.DnsNameWriter:
         return dns_names.DnsNameWriter(self._table.directory)
 
-    def record_table_answer(self, asker: RelayProgram, query: bytes, answer: bytes) -> None:
+    def record_table_answer(self, asker: RelayProgram | None, query: bytes, answer: bytes) -> None:
         """Record an answer from the service table, if it is an error or may resolve a pending lookup."""
-        if answer[3] & 15 or self._lookups.groups:
+        if dns.rcode(answer) or self._lookups.groups:
             self.watch(asker, query, lambda _: None, outside=False)(answer)
 
     def watch(
-        self, asker: RelayProgram, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
+        self, asker: RelayProgram | None, query: bytes, deliver: Callable[[bytes], None], *, outside: bool = True
     ) -> Callable[[bytes], None]:
-        """Wrap `deliver`, so that the answer is recorded after the program has received it."""
+        """Wrap `deliver`, so that the answer is recorded afterwards. `outside` means that it comes from upstream."""
         question = _question(bytes(query[dns.HEADER.size :])) if len(query) <= dns.CLASSIC_UDP_SIZE else None
-        if question is None or asker.identity is None:
+        if question is None or asker is None or asker.identity is None:
             return deliver
         (name, query_type), client = question, asker.identity.label
         group = self._lookups.on_query(asker, name, None if asker.container else _SUFFIX, time.monotonic())
 
         def record(answer: bytes) -> None:
             deliver(answer)
-            code = answer[3] & 15
+            code = dns.rcode(answer)
             # Some servers fail all AAAA queries, even for names that they know.
             is_conclusive = query_type == dns.A or code in (dns.NOERROR, dns.NXDOMAIN)
-            self._wake_at(
-                self._lookups.on_response(asker, name, group, code if is_conclusive else None, time.monotonic())
-            )
+            due = self._lookups.on_response(asker, name, group, code if is_conclusive else None, time.monotonic())
+            self._wake_at(due)
             if outside and code == dns.NOERROR:
                 with suppress(dns.MalformedDns):
-                    for resource in dns.records(answer, dns.question_end(answer), dns.HEADER.unpack_from(answer)[3]):
+                    _, _, _, answer_count, *_ = dns.HEADER.unpack_from(answer)
+                    for resource in dns.records(answer, dns.question(answer).end, answer_count):
                         if _ADDRESS_SIZES.get(resource.rtype) == resource.end - resource.data:
                             self._addresses.add(client, bytes(answer[resource.data : resource.end]), name)
 
@@ -112,11 +115,8 @@ class DnsRecording:
         client = access.party(asker.identity)
         for other in self._similar.get(name, ()):
             vip = names.vip_for(self._table, other, asker.identity, asker.container) if other != name else None
-            rows = self._table.under(vip) if vip else []
-            if any(
-                not row.own_only and access.verdict(client, access.party(row), row.port, row.proto).allowed
-                for row in rows
-            ):
+            rows = [row for row in self._table.under(vip) if not row.own_only] if vip else []
+            if any(access.verdict(client, access.party(row), row.port, row.proto).allowed for row in rows):
                 return other
         return None
 
@@ -132,7 +132,7 @@ def _known_names(table: Table, version: int) -> list[str]:
 def _question(body: bytes) -> tuple[str, int] | None:
     """Return the name and type of a query, given without its header. Return None unless it asks for an address."""
     try:
-        labels, query_type = dns.question(bytes(dns.HEADER.size) + body)
+        labels, query_type, _, _ = dns.question(bytes(dns.HEADER.size) + body)
     except dns.MalformedDns:
         return None
     if query_type not in _ADDRESS_SIZES or not labels:

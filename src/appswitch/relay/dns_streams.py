@@ -1,8 +1,8 @@
-"""Serves DNS over TCP (RFC 7766), on streams that workers give to programs in place of a connection to port 53.
+"""Serves DNS over TCP (RFC 7766), on streams that programs get in place of a connection to port 53.
 
-A worker connects to a Unix SOCK_SEQPACKET socket in the run directory. It sends one message, {"program": id, "server":
-the address that the program connected to}, with one descriptor: the relay's end of the stream. That stream then carries
-DNS messages, each preceded by its length in two bytes.
+A worker (the process that handles a program's connect) makes the stream, and hands it over: it connects to a Unix
+SOCK_SEQPACKET socket in the run directory, and sends {"program": id, "server": the address that the program connected
+to} with the relay's end of the stream. That stream carries DNS messages, each preceded by its length in two bytes.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import socket
 import struct
 from collections import Counter
 from collections.abc import Callable
+from contextlib import suppress
 
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
@@ -38,19 +39,9 @@ Resolve = Callable[[bytes, int, bytes | None, Callable[[bytes | None], None]], N
 class DnsStreams:
     """Listens for workers' handovers, and serves the DNS streams that they pass."""
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        path: str,
-        resolve: Resolve,
-        *,
-        idle_timeout: float = IDLE_TIMEOUT,
-        limit: int = MAX_CONNECTIONS,
-        max_per_program: int = MAX_PER_PROGRAM,
-    ) -> None:
+    def __init__(self, loop: EventLoop, path: str, resolve: Resolve) -> None:
         """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure."""
-        self.loop, self.resolve = loop, resolve
-        self._path, self.idle_timeout, self._limit, self._max_per_program = path, idle_timeout, limit, max_per_program
+        self.loop, self._path, self.resolve = loop, path, resolve
         self._open: set[_Connection] = set()
         self._programs: Counter[int] = Counter()
         self._listener = _listen(path)
@@ -58,20 +49,15 @@ class DnsStreams:
         self._acceptor = Acceptor(loop, self._listener.fileno(), self._on_accept)
         self._acceptor.start()
 
-    def __len__(self) -> int:
-        return len(self._open)
-
     def close(self) -> None:
         """Close all connections and the listener. Remove the socket file, unless a newer relay has replaced it."""
         for connection in list(self._open):
             connection.close()
         self._acceptor.stop()
         self._listener.close()
-        try:
+        with suppress(OSError):
             if os.stat(self._path).st_ino == self._inode:
                 os.unlink(self._path)
-        except OSError:
-            pass
 
     def on_closed(self, connection: _Connection) -> None:
         self._open.discard(connection)
@@ -82,8 +68,8 @@ class DnsStreams:
 
     def serve(self, sock: socket.socket, program: int, server: bytes | None) -> None:
         """Serve DNS on `sock` for `program`, unless that program has too many streams."""
-        if self._programs[program] >= self._max_per_program:
-            log.info("connection of %s to DNS closed: it has %d already", program, self._max_per_program)
+        if self._programs[program] >= MAX_PER_PROGRAM:
+            log.info("connection of %s to DNS closed: it has %d already", program, MAX_PER_PROGRAM)
             sock.close()
             return
         self._programs[program] += 1
@@ -92,7 +78,7 @@ class DnsStreams:
     def _on_accept(self, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
         credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
-        if len(self._open) >= self._limit:
+        if len(self._open) >= MAX_CONNECTIONS:
             sock.close()
         elif struct.unpack("3i", credentials)[1] != os.geteuid():
             log.warning("connection to %s closed: it is another user's", self._path)
@@ -131,7 +117,7 @@ class _Connection:
         self.closed = False
         streams.loop.watch(sock.fileno(), self.events, self.on_events)
         self._idle_timer = Timer(streams.loop, self.close)
-        self._idle_timer.start(streams.idle_timeout)
+        self._idle_timer.start(IDLE_TIMEOUT)
 
     def on_events(self, events: int) -> None:
         raise NotImplementedError
@@ -171,15 +157,11 @@ class _Handover(_Connection):
 def _stream_socket(fds: list[int]) -> socket.socket | None:
     """Return the received descriptor as a socket if it is a single stream socket. Otherwise close all of them."""
     if len(fds) == 1:
-        try:
+        with suppress(OSError):  # it is not a socket
             sock = socket.socket(fileno=fds[0])
-        except OSError:
-            os.close(fds[0])
-            return None
-        if sock.type == socket.SOCK_STREAM:
-            return sock
-        sock.close()
-        return None
+            if sock.type == socket.SOCK_STREAM:
+                return sock
+            sock.detach()
     for fd in fds:
         os.close(fd)
     return None
@@ -187,14 +169,12 @@ def _stream_socket(fds: list[int]) -> socket.socket | None:
 
 def _parse_handover(data: bytes) -> tuple[int, bytes | None] | None:
     """Return the program's id and the server that it connected to, or None if the message is malformed."""
-    try:
+    with suppress(ValueError):
         match json.loads(data):
             case {"program": int(program), "server": str(server)}:
                 return program, pack(server)
             case {"program": int(program)}:
                 return program, None
-    except ValueError:
-        pass
     return None
 
 
@@ -219,7 +199,7 @@ class _Stream(_Connection):
                 data = self.sock.recv(_READ_SIZE, socket.MSG_DONTWAIT)
                 self._in += data
                 self._eof = not data
-                self._idle_timer.start(self.streams.idle_timeout)
+                self._idle_timer.start(IDLE_TIMEOUT)
         except BlockingIOError:
             pass
         except OSError:
@@ -231,9 +211,11 @@ class _Stream(_Connection):
         """Resolve the buffered queries, send the available answers, and update the epoll events."""
         self._busy = True  # an immediate answer is only buffered, to avoid recursion
         for _ in range(MAX_PIPELINED):
-            query = None if self._is_full() else self._take_query()
-            if query is None:
+            if self._is_full() or not self._has_query():
                 break
+            end = 2 + int.from_bytes(self._in[:2], "big")
+            query = bytes(self._in[2:end])
+            del self._in[:end]
             self._unanswered += 1
             self.streams.resolve(query, self.program, self._server, self._on_answer)
         self._busy = False
@@ -241,14 +223,6 @@ class _Stream(_Connection):
 
     def _is_full(self) -> bool:
         return self._unanswered >= MAX_PIPELINED or len(self._out) >= MAX_UNSENT
-
-    def _take_query(self) -> bytes | None:
-        if not self._has_query():
-            return None
-        end = 2 + int.from_bytes(self._in[:2], "big")
-        query = bytes(self._in[2:end])
-        del self._in[:end]
-        return query
 
     def _has_query(self) -> bool:
         return len(self._in) >= 2 and len(self._in) >= 2 + int.from_bytes(self._in[:2], "big")
@@ -268,7 +242,7 @@ class _Stream(_Connection):
             if self._out:
                 sent = self.sock.send(self._out, socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
                 del self._out[:sent]
-                self._idle_timer.start(self.streams.idle_timeout)
+                self._idle_timer.start(IDLE_TIMEOUT)
         except BlockingIOError:
             pass
         except OSError:

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import errno
 import logging
-import struct
 import time
 from collections.abc import Callable
 from typing import NamedTuple
@@ -15,10 +14,10 @@ from typing import NamedTuple
 from appswitch.dns.forward import Stats
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay import packets
-from appswitch.relay.conntrack import FlowTable, Hop, Key, Owner, Rewrite, UdpFlow
+from appswitch.relay.conntrack import FlowTable, Hop, Key, Owner, UdpFlow
 from appswitch.relay.egress_sockets import Address, EgressSocket, EgressSockets
 from appswitch.relay.packets import Packet, Reason
-from appswitch.relay.program import PacketWriter, RelayProgram
+from appswitch.relay.program import RelayProgram
 
 log = logging.getLogger("appswitch.relay")
 
@@ -33,40 +32,31 @@ class OutsidePeer(NamedTuple):
 class EgressConversations:
     """The outside conversations of all programs. Each has one hop (an entry of the conntrack table `flows`).
 
-    A hop's `to` is an `OutsidePeer`, and its `change` is the rewrite for replies. `deliver` writes a packet to a
-    program, and `refuse` an ICMP error about one. `is_open` returns whether a program still has the sending socket.
+    A hop's `to` is an `OutsidePeer`, and its `rewrite` has the addresses and ports of replies. `is_open` returns
+    whether a program still has the sending socket.
     """
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        flows: FlowTable,
-        stats: Stats,
-        deliver: PacketWriter,
-        refuse: Callable[[RelayProgram, Packet, Reason], None],
-        is_open: Callable[[Owner, Key], bool],
-    ) -> None:
-        self._flows, self._stats, self._deliver, self._refuse = flows, stats, deliver, refuse
-        self._is_open = is_open
+    def __init__(self, loop: EventLoop, flows: FlowTable, stats: Stats, is_open: Callable[[Owner, Key], bool]) -> None:
+        self._flows, self._stats, self._is_open = flows, stats, is_open
         self._egress_sockets = EgressSockets(loop, self._on_receive, self._has_socket, self._drop_flows)
 
-    def begin(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+    def begin(self, program: RelayProgram, packet: Packet, now: float) -> Hop | None:
         """Start a conversation. On failure, send the program an ICMP error and return None."""
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
+        sent = packet.four_tuple
         flow = self._flows.create(program.id, now)  # first, because an eviction may close a socket
         try:
-            egress_socket = self._egress_sockets.get(program, packet.source, source_port)
+            egress_socket = self._egress_sockets.get(program, sent.source, sent.source_port)
         except OSError as error:
             self._flows.drop(flow)
             self._stats.add("refused")
-            self._refuse(program, packet, Reason.HOST)
+            program.refuse(packet, Reason.HOST)
             if error.errno in (errno.EMFILE, errno.ENFILE):
                 log.error("out of file descriptors (%s): datagrams do not leave until some are closed", error.strerror)
             return None
-        host = packets.text(packet.destination)
-        reverse = Rewrite(packet.destination, port, packet.source, source_port)
-        hop = self._flows.add_hop(flow, program.id, key, OutsidePeer(egress_socket, (host, port)), reverse)
-        egress_socket.peers[host][port] = hop
+        host = packets.text(sent.destination)
+        peer = OutsidePeer(egress_socket, (host, sent.port))
+        hop = self._flows.add_hop(flow, program.id, sent.key(), peer, sent.reversed())
+        egress_socket.peers[host][sent.port] = hop
         self._stats.add("egress")
         return hop
 
@@ -92,22 +82,19 @@ class EgressConversations:
             return
         if hop is None:  # a known host, but a new port; the program's reply will start a new conversation
             hop = next(iter(ports.values()))
-        reverse = hop.change
+        reverse = hop.rewrite
         assert reverse is not None
         hop.flow.last_seen = egress_socket.last_used = time.monotonic()
         reply = packets.udp(reverse.source, port, reverse.destination, reverse.port, payload, with_checksum=False)
         if reply is not None:
             self._stats.add("datagrams")
-            self._deliver(egress_socket.program, reply, packets.deferred_checksum(reply))
+            egress_socket.program.write(reply, packets.deferred_checksum(reply))
 
     def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
         """Send the program an ICMP error for the errno that the host's network reported."""
-        reverse = hop.change
-        assert reverse is not None
-        sent = packets.udp(reverse.destination, reverse.port, reverse.source, reverse.source_port, b"")
-        packet = packets.parse(sent) if sent is not None else None
-        if packet is not None and code != errno.EMSGSIZE:
-            self._refuse(program, packet, Reason.PORT if code == errno.ECONNREFUSED else Reason.HOST)
+        assert hop.rewrite is not None
+        if code != errno.EMSGSIZE:
+            program.refuse_earlier(hop.rewrite.reversed(), Reason.PORT if code == errno.ECONNREFUSED else Reason.HOST)
 
     def on_hop_removed(self, to: object) -> None:
         """Forget a removed hop's peer, and close its socket if that was the last peer."""
@@ -128,11 +115,11 @@ class EgressConversations:
         for flow in _flows(egress_socket):
             self._flows.drop(flow)
 
-    def release(self, sandbox: int, port: int) -> None:
-        """Close the sockets that use this port in a container's engine namespace (its sandbox)."""
-        for egress_socket in self._egress_sockets.all():
-            if sandbox and egress_socket.program.sandbox == sandbox and egress_socket.sock.getsockname()[1] == port:
-                self._drop_flows(egress_socket)
+    def release(self, sandbox_id: int, port: int) -> None:
+        """Close the sockets that use this port in the namespace that an engine made for a container (its sandbox)."""
+        for each in self._egress_sockets.all():
+            if sandbox_id and each.program.sandbox_id == sandbox_id and each.sock.getsockname()[1] == port:
+                self._drop_flows(each)
 
     def close(self) -> None:
         for egress_socket in self._egress_sockets.all():

@@ -1,10 +1,12 @@
-"""Chooses egress gateways (hosts that reach the outside for others) for UDP, and sends DNS queries through them."""
+"""Chooses egress gateways (hosts that reach the outside for others) for UDP, and sends DNS queries through them.
+
+A gateway is described by a row of the service table: `real` is its address, and `epoch` the random id of its process.
+"""
 
 from __future__ import annotations
 
 import dataclasses
 import errno
-import select
 import socket
 from collections.abc import Callable, Sequence
 from typing import NamedTuple
@@ -13,14 +15,12 @@ from appswitch.dns import resolv_conf
 from appswitch.dns.forward import OnResponse, UpstreamAttempt
 from appswitch.dns.inquiries import Send
 from appswitch.header.datagram import DATA, Datagram
-from appswitch.linux.event_loop import EventLoop
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.routing import balance
 from appswitch.model.service import UDP, PeerEndpoint, Service
 from appswitch.model.states import OPEN
 from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
-from appswitch.table import gateways, records
 from appswitch.table.store import Table
 
 
@@ -31,30 +31,17 @@ class _PendingQuery(NamedTuple):
 
 
 class DatagramGateways:
-    """The gateways, each known by its `epoch` (random per run). `on_change` tells the caller to check `is_stale`."""
+    """The cluster's egress gateways, as of the last `reload`."""
 
-    def __init__(self, loop: EventLoop, table: Table, relays: PeerRelays, on_change: Callable[[], None]) -> None:
-        self._relays, self._notify_change, self._gateways = relays, on_change, EgressGateways(table, UDP)
+    def __init__(self, table: Table, relays: PeerRelays) -> None:
+        self._relays, self._gateways = relays, EgressGateways(table, UDP)
         self.all = self._gateways.all
         #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
         self._queries: dict[int, OnResponse] = {}
-        self._watchers = [table.records.watch(kind) for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED)]
-        for watcher in self._watchers:
-            loop.watch(watcher.fd, select.EPOLLIN, self._on_change)
-        self._reload()
+        self.reload()
 
-    def close(self) -> None:
-        for watcher in self._watchers:
-            watcher.close()
-
-    def _on_change(self, _events: int) -> None:
-        for watcher in self._watchers:
-            watcher.clear()
-        self._reload()
-        self._notify_change()
-
-    def _reload(self) -> None:
+    def reload(self) -> None:
         rows = self._gateways.all()
         self.available = bool(rows)
         servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)

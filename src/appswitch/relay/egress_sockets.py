@@ -15,6 +15,7 @@ import time
 from collections import defaultdict
 from collections.abc import Callable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
 from typing import Any
@@ -39,16 +40,18 @@ _ICMP_UNREACHABLE = {2: (3, (0, 1, 4, 5, 11, 12)), 3: (1, (0, 2, 3))}
 Address = tuple[str, int]
 
 
+@dataclass(slots=True, eq=False)
 class EgressSocket:
-    """Stands for a program's socket at packed `source` and `port`. `peers` has the caller's data by host and port."""
+    """The host's socket `sock`, which stands for a program's socket at the packed address `source` and `port`."""
 
-    __slots__ = ("last_used", "peers", "port", "program", "sock", "source", "tos")
-
-    def __init__(self, sock: socket.socket, program: RelayProgram, source: bytes, port: int) -> None:
-        self.sock, self.program, self.source, self.port = sock, program, source, port
-        self.peers: defaultdict[str, dict[int, Any]] = defaultdict(dict)
-        self.last_used = time.monotonic()
-        self.tos = 0
+    sock: socket.socket
+    program: RelayProgram
+    source: bytes
+    port: int
+    last_used: float
+    #: The caller's data for each outside host and port.
+    peers: defaultdict[str, dict[int, Any]] = field(default_factory=lambda: defaultdict(dict))
+    tos: int = 0
 
 
 class EgressSockets:
@@ -71,9 +74,6 @@ class EgressSockets:
         self._open: dict[EgressSocket, Timer] = {}
         self._by_program: defaultdict[int, dict[tuple[bytes, int], EgressSocket]] = defaultdict(dict)
 
-    def __len__(self) -> int:
-        return len(self._open)
-
     def get(self, program: RelayProgram, source: bytes, port: int) -> EgressSocket:
         """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.
 
@@ -87,10 +87,11 @@ class EgressSockets:
         assert program.identity is not None
         with program.outer_network():
             sock = _new_socket(len(source) == 4, program.identity.uid)
-        if program.sandbox:
+        if program.sandbox_id:  # a container
             with suppress(OSError):  # peers see the container's own port, unless the engine's namespace uses it
                 sock.bind(("", port))
-        egress = self._by_program[program.id][source, port] = EgressSocket(sock, program, source, port)
+        egress = EgressSocket(sock, program, source, port, time.monotonic())
+        self._by_program[program.id][source, port] = egress
         self._open[egress] = Timer(self._loop, partial(self._check_idle, egress))
         self._open[egress].start(IDLE_TIMEOUT)
         self._loop.watch(sock.fileno(), select.EPOLLIN, lambda events: self._on_events(egress, events))

@@ -13,19 +13,19 @@ import struct
 import time
 from collections.abc import Callable, Iterable
 from contextlib import suppress
+from dataclasses import dataclass, field
 from functools import partial
 from typing import NamedTuple
 
-from appswitch.linux import other_namespace
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import MAPPED, is_loopback
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import UDP
 from appswitch.relay import packets
-from appswitch.relay.conntrack import FlowTable, Hop, UdpFlow
-from appswitch.relay.packets import Packet
-from appswitch.relay.program import PacketWriter, RelayProgram
+from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, UdpFlow
+from appswitch.relay.packets import FourTuple
+from appswitch.relay.program import RelayProgram
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
@@ -56,26 +56,21 @@ class EnginePeer(NamedTuple):
                 self.sock.sendmsg([payload], source, 0, self.address)
 
 
+@dataclass(eq=False)
 class EnginePorts:
-    """The relay's sockets in the sandboxes. `release` makes its egress sockets give up a port of a sandbox."""
+    """The relay's sockets in the sandboxes."""
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        table: Table,
-        outcomes: Outcomes,
-        flows: FlowTable,
-        write: PacketWriter,
-        virtual: Virtual,
-        release: Callable[[int, int], None],
-    ) -> None:
-        self._loop, self._table, self._flows, self._write = loop, table, flows, write
-        self._outcomes, self._virtual, self._release = outcomes, virtual, release
-        self._sockets: dict[RelayProgram, dict[int, socket.socket]] = {}
+    _loop: EventLoop
+    _table: Table
+    _outcomes: Outcomes
+    _flows: FlowTable
+    _virtual_range: Virtual
+    _release_port: Callable[[int, int], None]  # closes the relay's other sockets at a sandbox id and port
+    _sockets: dict[RelayProgram, dict[int, socket.socket]] = field(default_factory=dict)
 
     def reconcile(self, program: RelayProgram, bound: Iterable[int]) -> None:
         """Open and close sockets to match the ports that the program has bound now."""
-        if program.container is None or program.engine is None or program.identity is None:
+        if program.container is None or program.engine_socket is None or program.identity is None:
             return
         tags = program.identity.tags
         wanted = sorted({port for port in bound if program.container.is_port_open(port, "udp", tags)})[:_MAX_PORTS]
@@ -85,9 +80,9 @@ class EnginePorts:
             sockets.pop(port).close()
             self._flows.port_closed(program.id, port)
         for port in wanted - sockets.keys():
-            self._release(program.sandbox, port)
+            self._release_port(program.sandbox_id, port)
             try:
-                sock = sockets[port] = _bind(program.engine, port)
+                sock = sockets[port] = _bind(program, port)
             except OSError as error:
                 log.error("UDP port %d of %s is not open at its engine's address: %s", port, program.name, error)
             else:
@@ -95,24 +90,21 @@ class EnginePorts:
         if sockets:
             self._sockets[program] = sockets
 
-    def begin(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+    def begin(self, program: RelayProgram, sent: FourTuple, now: float) -> Hop | None:
         """Start a conversation that the program sends from one of these ports. Return None for any other port."""
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
-        sock = self._sockets.get(program, {}).get(source_port)
-        if sock is None or len(packet.source) != 4:
+        sock = self._sockets.get(program, {}).get(sent.source_port)
+        if sock is None or len(sent.source) != 4:
             return None
-        flow = self._flows.create(program.id, now)
-        peer = EnginePeer(sock, (packets.text(packet.destination), port), _UNSPECIFIED, packet.source)
+        flow, key = self._flows.create(program.id, now), sent.key()
+        peer = EnginePeer(sock, (packets.text(sent.destination), sent.port), _UNSPECIFIED, sent.source)
         # The peer's reply may arrive at any address of the sandbox.
-        self._add_hops(
-            flow, program, peer, key[4:], {address for address in program.engine_addresses if address != packet.source}
-        )
+        self._add_hops(flow, program, peer, key[4:], set(program.engine_addresses) - {sent.source})
         return self._flows.add_hop(flow, program.id, key, peer)
 
     def _add_hops(
         self, flow: UdpFlow, program: RelayProgram, peer: EnginePeer, key_tail: bytes, sources: set[bytes]
     ) -> None:
-        """Add a hop to the peer for each IPv4 source address. `key_tail` is the key without that address."""
+        """Add a hop to the peer for each IPv4 source address. `key_tail` is the peer's address and both ports."""
         for source in sources:
             if len(source) == 4:
                 self._flows.add_hop(flow, program.id, source + key_tail, peer)
@@ -123,32 +115,28 @@ class EnginePorts:
                 payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO.size))
             except OSError:
                 return
-            client, engine_address = socket.inet_aton(address[0]), _PKTINFO.unpack(ancillary[0][2])[1]
+            client, client_port = socket.inet_aton(address[0]), address[1]
+            engine_address = _PKTINFO.unpack(ancillary[0][2])[1]
             # The program's reply to port 53 would be treated as a DNS query.
-            if self._is_forged(program, MAPPED + client) or address[1] == _DNS_PORT:
+            if self._is_forged(program, MAPPED + client) or client_port == _DNS_PORT:
                 continue
-            key_tail, now = client + struct.pack("!HH", port, address[1]), time.monotonic()
+            key_tail, now = client + struct.pack("!HH", port, client_port), time.monotonic()
             hop = self._flows.find(program.id, engine_address + key_tail, now)
-            if (
-                hop is not None
-                and isinstance(hop.to, EnginePeer)
-                and hop.to.engine_address in (engine_address, _UNSPECIFIED)
-            ):
-                local_address = hop.to.local_address
-            else:
-                local_address = program.receives_at(client, address[1], engine_address, port)
+            known = None if hop is None else hop.to
+            if isinstance(known, EnginePeer) and known.engine_address in (engine_address, _UNSPECIFIED):
+                local_address = known.local_address
+            elif receiving := program.receiving_address(client, client_port, engine_address, port):
+                local_address = receiving
                 # If the program already has a direct conversation with this client, its replies use that one.
-                is_new = hop is None or isinstance(hop.to, EnginePeer)
-                if not local_address or (
-                    is_new
-                    and not self._admit(
-                        program, EnginePeer(sock, address, engine_address, local_address), key_tail, now
-                    )
-                ):
-                    continue
-            packet = packets.udp(client, address[1], local_address, port, payload, with_checksum=False)
+                if hop is None or isinstance(known, EnginePeer):
+                    peer = EnginePeer(sock, address, engine_address, local_address)
+                    if not self._admit(program, peer, port, key_tail, now):
+                        continue
+            else:
+                continue
+            packet = packets.udp(client, client_port, local_address, port, payload, with_checksum=False)
             if packet is not None:
-                self._write(program, packet, packets.deferred_checksum(packet))
+                program.write(packet, packets.deferred_checksum(packet))
 
     def _is_forged(self, program: RelayProgram, client: bytes) -> bool:
         """Return whether an outside sender uses a program's address, or a loopback one.
@@ -157,27 +145,27 @@ class EnginePorts:
         """
         if is_loopback(client) or self._table.lookup(client, 0, UDP)[1]:
             return True
-        return client in self._virtual and not (
+        return client in self._virtual_range and not (
             any(each.is_on_link(client) for each in program.attachments) or self._table.sandboxes.at(client, None)
         )
 
-    def _admit(self, program: RelayProgram, peer: EnginePeer, key_tail: bytes, now: float) -> bool:
+    def _admit(self, program: RelayProgram, peer: EnginePeer, port: int, key_tail: bytes, now: float) -> bool:
         """Start the conversation if policy allows it. Another container is checked by its identity."""
-        client, port = MAPPED + key_tail[:4], int.from_bytes(key_tail[4:6])
+        client = MAPPED + socket.inet_aton(peer.address[0])
         sandbox = self._table.sandboxes.at(client, self._table.sandboxes.of(program.container))
         party = outsider(client) if sandbox is None else sandbox.party(self._table.policy.access())
-        if not self._outcomes.admit(party, [program.row(port, MAPPED + peer.local_address)], per_datagram=True):
+        if not self._outcomes.admit(party, [program.service_row(port, MAPPED + peer.local_address)], per_datagram=True):
             return False
         # A separate owner, so that a flood from outside cannot evict the program's own conversations.
         flow = self._flows.create(("outside", program.id), now)
-        flow.allowed, flow.routed = (sandbox or party, program, port), True
+        flow.parties, flow.at_engine_address = FlowParties(sandbox or party, program, port), True
         self._add_hops(flow, program, peer, key_tail, {peer.engine_address, *program.reply_sources(peer.local_address)})
         return True
 
 
-def _bind(engine: socket.socket, port: int) -> socket.socket:
-    """Return a UDP socket bound to `port` in the network namespace of the socket `engine`."""
-    with other_namespace.of_socket(engine.fileno()):
+def _bind(program: RelayProgram, port: int) -> socket.socket:
+    """Return a UDP socket bound to `port` in the program's sandbox."""
+    with program.outer_network():
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:
         sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)

@@ -34,7 +34,7 @@ _DATAGRAMS_PER_PACKET = 8
 class FastPath:
     """Forwards the packets of one program. `hops` maps their addresses and ports to a conntrack entry.
 
-    An entry's `to` is the receiver, and `change` its rewrite. `record` is called when the kernel may take a flow over.
+    An entry's `to` is the receiver. `try_offload` gets a flow and a packet's size when the kernel may take it over.
     """
 
     def __init__(
@@ -43,13 +43,13 @@ class FastPath:
         hops: dict[bytes, Hop],
         remote: RemoteConversations,
         stats: Stats,
-        record: Callable[[UdpFlow, int], None],
+        try_offload: Callable[[UdpFlow, int], None],
     ) -> None:
-        self._hops, self._remote, self._stats, self._record = hops, remote, stats, record
+        self._hops, self._remote, self._stats, self._try_offload = hops, remote, stats, try_offload
         self._kind = kind = program.kind
         self._ip_offset = ip_offset = device.PREFIX_SIZE[kind]
-        self._link = device.LINK_HEADER_SIZE[kind]
-        self._has_header = ip_offset > self._link  # a virtio-net header precedes the link header
+        self._link_size = device.LINK_HEADER_SIZE[kind]
+        self._has_header = ip_offset > self._link_size  # a virtio-net header precedes the link header
         self._min_frame = ip_offset + _V4 + _UDP_HEADER
         # Offsets of the fields in a frame, computed once for each IP version.
         self._key4, self._key6 = slice(ip_offset + 12, ip_offset + 24), slice(ip_offset + 8, ip_offset + 44)
@@ -67,14 +67,17 @@ class FastPath:
 
     def _common_prefixes(self, start: int, ethernet: bytes) -> dict[bytes, bool]:
         """Return the common frame prefixes for an IP version, each with whether it allows coalescing."""
-        link = ethernet if self._link else b""
+        link = ethernet if self._link_size else b""
         if not self._has_header:
             return {link: False}
         offload = Unfinished(start)
         return {vnet.pack(offload, len(link)) + link: True, vnet.pack(vnet.FINISHED, len(link)) + link: False}
 
-    def forward(self, frame: bytes, now: float, more: bool) -> int:
-        """Return the frame's cost in packets, or 0 for the slow path. With `more`, it may wait for `flush`."""
+    def forward(self, frame: bytes, now: float, more_follow: bool) -> int:
+        """Forward a frame, and return its cost in packets. Return 0 if it must take the slow path instead.
+
+        If `more_follow`, the frame may be buffered until `flush`.
+        """
         ip_offset = self._ip_offset
         if len(frame) < self._min_frame:
             return 0
@@ -91,27 +94,27 @@ class FastPath:
             can_coalesce = self._prefixes6.get(frame[:ip_offset])
         else:
             return 0
-        if hop is None or hop.change is not None:
+        if hop is None or hop.rewrite is not None:
             return 0
         to, flow = hop.to, hop.flow
         if type(to) is RelayProgram:
             if to.kind != self._kind or to.failing:
                 return 0
-            if flow.offload_countdown:  # record it before delivery, because the receiver may reply immediately
+            if flow.offload_countdown:  # count it before delivery, because the receiver may reply immediately
                 flow.offload_countdown -= 1
                 if not flow.offload_countdown:
-                    self._record(flow, 0 if can_coalesce is None else len(frame) - ip_offset)
+                    self._try_offload(flow, 0 if can_coalesce is None else len(frame) - ip_offset)
             if self._buffered and hop is self._hop and self._fits_batch(frame):
                 self._buffered.append(frame)
                 if len(self._buffered) >= self._max_batch:
                     self.flush()
                 return 1
-            if can_coalesce is None:
+            if can_coalesce is None:  # an uncommon prefix, as the program's own batches have
                 return self._forward_batch(frame, to, hop, now)
             flow.last_seen = now
             if self._buffered:
                 self.flush()
-            if more and can_coalesce and self._start_batch(frame, hop):
+            if more_follow and can_coalesce and self._start_batch(frame, hop):
                 return 1
             self._stats.add("datagrams")
             try:
@@ -130,7 +133,7 @@ class FastPath:
             return 0
         flow.last_seen = now
         traffic_class = frame[ip_offset + 1] if first == _PLAIN_V4 else (first & 15) << 4 | frame[ip_offset + 1] >> 4
-        self._remote.send(to, frame[offset + _UDP_HEADER :], traffic_class)
+        self._remote.relays.send(to, frame[offset + _UDP_HEADER :], traffic_class)
         return 1
 
     def _fits_batch(self, frame: bytes) -> bool:
@@ -143,10 +146,9 @@ class FastPath:
         v4 = frame[ip_offset] == _PLAIN_V4
         offset = ip_offset + (_V4 if v4 else _V6)
         size = len(frame) - offset - _UDP_HEADER
-        total = frame[ip_offset + 2 : ip_offset + 4] if v4 else frame[ip_offset + 4 : ip_offset + 6]
-        if not 0 < size <= _MAX_COALESCED_SIZE or int.from_bytes(total, "big") != len(frame) - (
-            ip_offset if v4 else offset
-        ):
+        # The length in the IP header must be exact. IPv4's includes that header, and IPv6's does not.
+        field, ip_length = (ip_offset + 2, len(frame) - ip_offset) if v4 else (ip_offset + 4, len(frame) - offset)
+        if not 0 < size <= _MAX_COALESCED_SIZE or int.from_bytes(frame[field : field + 2]) != ip_length:
             return False
         if int.from_bytes(frame[offset + 4 : offset + 6], "big") != len(frame) - offset:
             return False
@@ -170,12 +172,12 @@ class FastPath:
             offset = self._ip_offset + start
             offload = Unfinished(start, len(buffered[0]) - offset - _UDP_HEADER)
             parts = batches.coalesce(buffered, self._ip_offset, offset)
-            parts[0] = vnet.pack(offload, self._link) + buffered[0][vnet.SIZE : self._ip_offset] + parts[0]
+            parts[0] = vnet.pack(offload, self._link_size) + buffered[0][vnet.SIZE : self._ip_offset] + parts[0]
             os.writev(hop.to.fd, parts)
 
     def _forward_batch(self, frame: bytes, to: RelayProgram, hop: Hop, now: float) -> int:
         """Forward a program's own batch to a receiver that accepts batches. Return the cost as `forward` does."""
-        ip_offset, link = self._ip_offset, self._link
+        ip_offset, link = self._ip_offset, self._link_size
         ethernet = device.V4_HEADER if frame[ip_offset] == _PLAIN_V4 else device.V6_HEADER
         if not self._has_header or (link and frame[ip_offset - link : ip_offset] != ethernet):
             return 0

@@ -1,4 +1,4 @@
-"""Rate-limits log lines and flow records for each program, so that a port scan cannot fill the log. Pure."""
+"""Rate-limits log lines and flow records for each program, so that a port scan cannot fill the log."""
 
 from __future__ import annotations
 

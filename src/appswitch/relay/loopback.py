@@ -2,9 +2,11 @@
 
 Each program has its own network namespace, so routing rules must divert such datagrams to the relay.
 `loopback_rules.py` computes the rules, and this file installs them whenever programs or their bound ports change. A
-program that is alone on its virtual IP has none. A worker announces a bind(2) in advance, so that the rules are in
+program that is alone on its virtual IP has none. A program's bind(2) is announced in advance, so that the rules are in
 place before the call returns. A datagram that an outdated rule diverts is delivered back to its sender's namespace. A
-container's loopback is private to its sandbox (the engine's namespace): see `RelayProgram.shares`.
+container's loopback is private to its sandbox (the namespace that its engine made): see `shares_address`.
+
+Ephemeral ports can collide between namespaces, so such clients appear to the others with a stand-in, an alias port.
 """
 
 from __future__ import annotations
@@ -67,7 +69,7 @@ class Loopback:
         self._announcement_timer = Timer(timers, self._expire_announcements)
         self._finished_binds: defaultdict[RelayProgram, list[int]] = defaultdict(list)
         self._aliases: defaultdict[bytes, PortAliases[RelayProgram]] = defaultdict(PortAliases)
-        self._capped: set[RelayProgram] = set()
+        self._capped: set[RelayProgram] = set()  # those for which reaching the limit of rules has been logged
         #: Programs whose rules could not be set, until that succeeds, and the state of their retries.
         self._failing: set[RelayProgram] = set()
         self._retries: dict[RelayProgram, Retries] = {}
@@ -76,9 +78,9 @@ class Loopback:
 
     def attach(self, program: RelayProgram) -> None:
         """Register a program. Its bound sockets are reported later, through `set_bound`."""
-        if program.identity is None or program.route is None or program.diag is None:
+        if program.identity is None or program.rule_socket is None or program.diag is None:
             return
-        self._add(program, Rules(program.route, used=program.identity.vip in self._previously_shared))
+        self._add(program, Rules(program.rule_socket, used=program.identity.vip in self._previously_shared))
 
     def _add(self, program: RelayProgram, rules: Rules) -> None:
         assert program.identity is not None
@@ -88,7 +90,7 @@ class Loopback:
         self._sockets[program] = frozenset()
         if len(self._endpoints[vip]) == 2:
             with suppress(OSError):
-                os.close(os.open(self._marker(vip), os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600))
+                os.close(os.open(self._marker_path(vip), os.O_CREAT | os.O_WRONLY | os.O_CLOEXEC, 0o600))
         self._update_rules(vip)
 
     def detach(self, program: RelayProgram) -> None:
@@ -115,12 +117,12 @@ class Loopback:
             self._aliases[vip].remove_owner(program)
         if len(group) < 2:
             with suppress(OSError):
-                os.unlink(self._marker(vip))
+                os.unlink(self._marker_path(vip))
         if not group:
             self._endpoints.pop(vip, None)
             self._aliases.pop(vip, None)
 
-    def _marker(self, vip: bytes) -> str:
+    def _marker_path(self, vip: bytes) -> str:
         return os.path.join(self._directory, vip.hex())
 
     def only_other(self, program: RelayProgram) -> RelayProgram | None:
@@ -196,7 +198,7 @@ class Loopback:
         group = self._endpoints.get(vip, {})
         sandboxes: defaultdict[int, dict[RelayProgram | None, frozenset[LocalEndpoint]]] = defaultdict(dict)
         for program, endpoints in group.items():
-            sandboxes[program.sandbox][program] = endpoints
+            sandboxes[program.sandbox_id][program] = endpoints
         plan: dict[RelayProgram, frozenset[RoutingRule]] = {}
         for sandbox_id, members in sandboxes.items():
             first = next(iter(members))
@@ -205,10 +207,10 @@ class Loopback:
                 members[None] = frozenset(
                     endpoint
                     for other, endpoints in group.items()
-                    if other.sandbox != sandbox_id
+                    if other.sandbox_id != sandbox_id
                     for endpoint in endpoints
                     if endpoint.destination in loopback_rules.own_addresses(vip)
-                    and first.shares(other, endpoint.destination)
+                    and first.shares_address(other, endpoint.destination)
                 )
             planned = loopback_rules.plan(vip, members, _engine_addresses(first))
             plan |= {program: rules for program, rules in planned.items() if program is not None}
@@ -294,24 +296,24 @@ class Loopback:
         assert program.identity is not None
         vip, source = program.identity.vip, packets.packed(address)
 
-        def takes(other: RelayProgram) -> bool:
-            return program.shares(other, address) and other.has_socket_for(
-                source, source_port, other.local(address), port
-            )
+        def receives(other: RelayProgram) -> bool:
+            is_shared = program.shares_address(other, address)
+            return is_shared and other.has_socket_for(source, source_port, other.local_address(address), port)
 
-        if takes(program):
-            return [program.row(port, address)], port
+        if receives(program):
+            return [program.service_row(port, address)], port
         endpoint = LocalEndpoint(address, port)
         candidates = [
             other
             for other, endpoints in self._endpoints[vip].items()
-            if endpoint in endpoints and program.shares(other, address)
+            if endpoint in endpoints and program.shares_address(other, address)
         ]
         client = self._aliases[vip].client(port) if vip in self._aliases else None
         if not candidates and client is not None:
-            candidates, port = [client[0]], client[1]
+            owner, port = client
+            candidates = [owner]
         candidates = [other for other in candidates or others if other is not program]
-        return [other.row(port, address) for other in candidates[:MAX_CANDIDATES] if takes(other)], port
+        return [other.service_row(port, address) for other in candidates[:MAX_CANDIDATES] if receives(other)], port
 
     def visible_port(
         self, program: RelayProgram, port: int, server: RelayProgram, source: bytes, is_taken: Callable[[int], bool]
@@ -320,20 +322,11 @@ class Loopback:
         assert program.identity is not None
         vip = program.identity.vip
         rules = self._rules.get(server)
-        if (
-            port not in ALIAS_PORTS
-            and rules is not None
-            and RoutingRule(source, port, port) in rules.current
-            and not is_taken(port)
-        ):
+        is_diverted = rules is not None and RoutingRule(source, port, port) in rules.current
+        if is_diverted and port not in ALIAS_PORTS and not is_taken(port):
             return port
-        bound = {
-            endpoint.port
-            for endpoints in self._endpoints[vip].values()
-            for endpoint in endpoints
-            if endpoint.port in ALIAS_PORTS
-        }
-        return self._aliases[vip].port(program, port, bound)
+        bound = {endpoint.port for endpoints in self._endpoints[vip].values() for endpoint in endpoints}
+        return self._aliases[vip].port(program, port, {each for each in bound if each in ALIAS_PORTS})
 
 
 def _engine_addresses(program: RelayProgram) -> list[bytes]:

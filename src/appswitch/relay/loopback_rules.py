@@ -1,4 +1,4 @@
-"""Computes the routing rules that give all programs of a virtual IP one shared UDP port space. Pure.
+"""Computes the routing rules that give all programs of a virtual IP one shared UDP port space.
 
 Datagrams to loopback or to its own virtual IP would stay in a program's namespace, where the other programs are not.
 Rules (`linux.rules`) divert to the relay the ports that the others have bound and this program has not. Ephemeral ports
@@ -87,16 +87,12 @@ def plan(
     limit = MAX_RULES - len(alias_rules)
     # No program needs more candidates than its own endpoints plus the number of rules that it may have.
     needed = heapq.nsmallest(limit + max(map(len, endpoints.values())), all_endpoints, key=_low_ports_first)
-    rules = [
-        (endpoint, RoutingRule(packets.packed(endpoint.destination), endpoint.port, endpoint.port))
-        for endpoint in needed
-    ]
-    return {
-        owner: frozenset(
-            [*alias_rules, *islice((rule for endpoint, rule in rules if endpoint not in own_endpoints), limit)]
-        )
-        for owner, own_endpoints in endpoints.items()
-    }
+    rules = {each: RoutingRule(packets.packed(each.destination), each.port, each.port) for each in needed}
+    planned = {}
+    for owner, own_endpoints in endpoints.items():
+        others = (rule for endpoint, rule in rules.items() if endpoint not in own_endpoints)
+        planned[owner] = frozenset([*alias_rules, *islice(others, limit)])
+    return planned
 
 
 class CpuBudget:

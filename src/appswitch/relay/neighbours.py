@@ -1,4 +1,8 @@
-"""Decides whether a container may send a DNS query or a ping to an address over its engine's network."""
+"""Decides whether a container may send a DNS query or a ping to an address over its engine's network.
+
+The engine is Docker or Podman. A sandbox is the network namespace that it made for a container, and an attachment is
+that container's address on one network.
+"""
 
 from __future__ import annotations
 
@@ -26,37 +30,28 @@ class Neighbours:
     def route(self, program: RelayProgram, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
         """Return the address to send to, a denial, or None if the engine's network does not reach the address."""
         identity = program.identity
-        if identity is None:
+        if identity is None or is_loopback(address):
             return None
-        result = self._decide(program, address, port, protocol)
-        if not isinstance(result, Deny) or result.outside:
-            return result
-        if self._limiter.should_log(None, (program.id, address, port), time.monotonic()):  # at most once a second
-            self._outcomes.denied(identity, result.service, (address, port), result.rule)
-        return result
-
-    def _decide(self, program: RelayProgram, address: bytes, port: int, protocol: int) -> bytes | Deny | None:
-        """Route without recording. A neighbouring container's virtual IP becomes its address on a shared network."""
-        table, caller = self._table, program.caller
-        identity, sandboxes = caller.identity, table.sandboxes
-        own_sandbox = sandboxes.of(program.container)
-        if is_loopback(address):
+        is_virtual_ip = self._table.names_of(address) is not None
+        target = self._engine_address(program, address) if is_virtual_ip else address
+        if target is None:
             return None
-        if table.names_of(address) is not None:
-            candidates = (
-                candidate
-                for neighbour in sandboxes.under(address)
-                for candidate in (pack(attachment.address) for attachment in neighbour.attachments)
-                if own_sandbox is not None
-                and not neighbour.host
-                and is_v4(candidate)
-                and sandbox.direct_source(identity, own_sandbox, neighbour, candidate)
-            )
-            if (engine_address := next(candidates, None)) is None:
-                return None
-            address = engine_address
-        decision = self._routes.decide(caller, self._routes.lookup(caller, address, port, protocol, known=False))
+        caller = program.caller
+        decision = self._routes.decide(caller, self._routes.lookup(caller, target, port, protocol, known=False))
         # This traffic never uses a gateway, so a missing one is no denial.
-        if isinstance(decision, Deny) and decision != NO_GATEWAY:
-            return decision
-        return address if isinstance(decision, Direct | ByEngine) else None
+        if not isinstance(decision, Deny) or decision == NO_GATEWAY:
+            return target if isinstance(decision, Direct | ByEngine) else None
+        if not decision.outside and self._limiter.should_log(None, (program.id, address, port), time.monotonic()):
+            self._outcomes.denied(identity, decision.service, (address, port), decision.rule)
+        return decision
+
+    def _engine_address(self, program: RelayProgram, vip: bytes) -> bytes | None:
+        """Return the IPv4 address of a container of this host with that virtual IP, on a network that both are on."""
+        identity, own_sandbox = program.caller.identity, self._table.sandboxes.of(program.container)
+        if own_sandbox is None:
+            return None
+        for other in self._table.sandboxes.under(vip):
+            for address in (pack(attachment.address) for attachment in other.attachments):
+                if not other.host and is_v4(address) and sandbox.direct_source(identity, own_sandbox, other, address):
+                    return address
+        return None

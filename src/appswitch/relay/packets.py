@@ -1,4 +1,4 @@
-"""Parses and builds the IP packets that a program's namespace sends and receives. Pure.
+"""Parses and builds the IP packets that a program's namespace sends and receives.
 
 No function raises on malformed input. Incoming checksums are not verified: nothing can corrupt a packet within one
 machine, and most checksums are deferred by offload anyway (linux.vnet).
@@ -11,6 +11,7 @@ import struct
 from dataclasses import dataclass
 from enum import Enum
 from functools import cached_property
+from typing import NamedTuple
 
 from appswitch.linux.vnet import FINISHED, MAX_SEGMENTS, Unfinished
 from appswitch.model.address import MAPPED, is_multicast, is_v4
@@ -23,6 +24,23 @@ _HOP_LIMIT = 64
 _MAX_ERROR_V4, _MAX_ERROR_V6 = 576, 1280
 
 _FIN, _SYN, _RST, _ACK = 1, 2, 4, 16
+
+
+class FourTuple(NamedTuple):
+    """The packed addresses and the ports of a datagram."""
+
+    source: bytes
+    source_port: int
+    destination: bytes
+    port: int
+
+    def reversed(self) -> FourTuple:
+        """Return the four-tuple of a reply."""
+        return FourTuple(self.destination, self.port, self.source, self.source_port)
+
+    def key(self) -> bytes:
+        """Return the conntrack key: both addresses, then both ports, as they follow each other in a packet."""
+        return self.source + self.destination + struct.pack("!HH", self.source_port, self.port)
 
 
 @dataclass(frozen=True)
@@ -74,6 +92,12 @@ class Packet:
             return 0
         return int.from_bytes(self.raw[self.l4_offset + 2 : self.l4_offset + 4], "big")
 
+    @property
+    def four_tuple(self) -> FourTuple:
+        """The addresses and ports. The packet must have a UDP header."""
+        source_port, port = struct.unpack_from("!HH", self.raw, self.l4_offset)
+        return FourTuple(self.source, source_port, self.destination, port)
+
 
 @dataclass(frozen=True, slots=True)
 class UdpDatagram:
@@ -112,20 +136,12 @@ def _parse_v4(raw: bytes, offload: Unfinished) -> Packet | None:
     total, _, fragment, _, protocol = struct.unpack_from("!HHHBB", raw, 2)
     if not header <= total <= len(raw):
         return None
+    is_fragment, is_first = bool(fragment & 0x3FFF), not fragment & 0x1FFF  # "more fragments" and the offset
     if protocol != UDP or not offload.start:
         offload = FINISHED
-    elif not is_valid_offload(offload, header, total - header, bool(fragment & 0x3FFF)):
+    elif not is_valid_offload(offload, header, total - header, is_fragment):
         return None
-    return Packet(
-        raw[:total],
-        source=raw[12:16],
-        destination=raw[16:20],
-        protocol=protocol,
-        l4_offset=header,
-        is_fragment=bool(fragment & 0x3FFF),
-        is_first=not fragment & 0x1FFF,
-        offload=offload,
-    )
+    return Packet(raw[:total], raw[12:16], raw[16:20], protocol, header, is_fragment, is_first, offload)
 
 
 def _parse_v6(raw: bytes, offload: Unfinished) -> Packet | None:
@@ -166,7 +182,7 @@ def is_valid_offload(offload: Unfinished, l4_offset: int, length: int, is_fragme
 
 
 def key(packet: Packet) -> bytes | None:
-    """Return the packet's `conntrack.Key`: its addresses and ports. Return None if it has no UDP header."""
+    """Return the packet's conntrack key (`FourTuple.key`), or None if it has no UDP header."""
     if packet.protocol != UDP or not packet.is_first or len(packet.raw) < packet.l4_offset + 8:
         return None
     return packet.source + packet.destination + packet.raw[packet.l4_offset : packet.l4_offset + 4]
@@ -188,6 +204,7 @@ class Reassembler:
         """Add a fragment. Return the payload after the last one; return None before that, or if one is missing."""
         field_offset = 6 if len(packet.source) == 4 else packet.l4_offset - 6
         word = int.from_bytes(packet.raw[field_offset : field_offset + 2], "big")
+        # The fragment's offset in bytes, and the "more fragments" flag.
         offset, more = ((word & 0x1FFF) * 8, word & 0x2000) if field_offset == 6 else (word & 0xFFF8, word & 1)
         if offset != len(self._parts):
             return None
@@ -220,10 +237,17 @@ def udp(
     if length > 65535 - (20 if len(source) == 4 else 0):
         return None
     header = struct.pack("!HHHH", source_port, port, length, 0)
-    checksum = (
-        udp_sum(source, destination, header + payload) if with_checksum else pseudo_sum(source, destination, length)
-    )
+    if with_checksum:
+        checksum = udp_sum(source, destination, header + payload)
+    else:
+        checksum = pseudo_sum(source, destination, length)
     return _ip(source, destination, UDP, header[:6] + checksum.to_bytes(2, "big") + payload, traffic_class)
+
+
+def datagram_packet(four_tuple: FourTuple, payload: bytes = b"") -> Packet | None:
+    """Return the `Packet` in which a program would have sent this datagram, or None if it is too long."""
+    raw = udp(*four_tuple, payload)
+    return None if raw is None else parse(raw)
 
 
 def icmp(source: bytes, destination: bytes, message: bytes) -> bytes:
@@ -279,10 +303,7 @@ class Reason(Enum):
 
 def unreachable(packet: Packet, reason: Reason) -> bytes | None:
     """Build the ICMP error for an undelivered packet. Return None where none may be sent, as in `refusal`."""
-    if not packet.is_first or not _is_unicast(packet.source) or not _is_unicast(packet.destination):
-        return None
-    code4, code6 = reason.value
-    return _unreachable_v4(packet, code4) if len(packet.source) == 4 else _unreachable_v6(packet, code6)
+    return _unreachable(packet, *reason.value) if _may_be_refused(packet) else None
 
 
 def refusal(packet: Packet) -> bytes | None:
@@ -291,19 +312,22 @@ def refusal(packet: Packet) -> bytes | None:
     UDP gets "port unreachable", TCP a reset, and others "host unreachable" or "protocol unreachable". No error is sent
     about an ICMP error, a later fragment, or a multicast or broadcast (RFC 1122, 3.2.2; RFC 4443, 2.4 e).
     """
-    if not packet.is_first or not _is_unicast(packet.source) or not _is_unicast(packet.destination):
+    if not _may_be_refused(packet):
         return None
     v4 = len(packet.source) == 4
     if packet.protocol == TCP:
         return _reset(packet)
     if packet.protocol == UDP:
-        return _unreachable_v4(packet, 3) if v4 else _unreachable_v6(packet, 4)
+        return _unreachable(packet, *Reason.PORT.value)
     if packet.protocol == (ICMP if v4 else ICMPV6):
-        is_request = packet.raw[packet.l4_offset : packet.l4_offset + 1] in ((b"\x08", b"\x0d") if v4 else (b"\x80",))
-        if not is_request:  # an error, a reply, or neighbour or multicast discovery
-            return None
-        return _unreachable_v4(packet, 1) if v4 else _unreachable_v6(packet, 3)
-    return _unreachable_v4(packet, 2) if v4 else _unreachable_v6(packet, 3)
+        # Only echo and timestamp requests are refused: not errors, replies, or neighbour or multicast discovery.
+        is_request = packet.transport[:1] in ((b"\x08", b"\x0d") if v4 else (b"\x80",))
+        return _unreachable(packet, code4=1, code6=3) if is_request else None
+    return _unreachable(packet, code4=2, code6=3)
+
+
+def _may_be_refused(packet: Packet) -> bool:
+    return packet.is_first and _is_unicast(packet.source) and _is_unicast(packet.destination)
 
 
 def is_multicast_or_broadcast(address: bytes) -> bool:
@@ -317,20 +341,15 @@ def _is_unicast(address: bytes) -> bool:
     return not is_multicast_or_broadcast(address) and address[0] != 0
 
 
-def _unreachable_v4(packet: Packet, code: int) -> bytes:
-    quoted = packet.raw[: _MAX_ERROR_V4 - 28]
-    head = struct.pack("!BBHI", 3, code, 0, 0)
-    checksum = internet_sum(head + quoted)
-    body = head[:2] + checksum.to_bytes(2, "big") + head[4:] + quoted
-    return _ip(packet.destination, packet.source, ICMP, body)
-
-
-def _unreachable_v6(packet: Packet, code: int) -> bytes:
-    quoted = packet.raw[: _MAX_ERROR_V6 - 48]
-    head = struct.pack("!BBHI", 1, code, 0, 0)
-    checksum = internet_sum(_pseudo_header(packet.destination, packet.source, ICMPV6, 8 + len(quoted)) + head + quoted)
-    body = head[:2] + checksum.to_bytes(2, "big") + head[4:] + quoted
-    return _ip(packet.destination, packet.source, ICMPV6, body)
+def _unreachable(packet: Packet, code4: int, code6: int) -> bytes:
+    """Build a "destination unreachable" error that quotes the packet, with the ICMP or the ICMPv6 code."""
+    if len(packet.source) == 4:
+        protocol, body = ICMP, struct.pack("!BBHI", 3, code4, 0, 0) + packet.raw[: _MAX_ERROR_V4 - 28]
+        checksum = internet_sum(body)
+    else:
+        protocol, body = ICMPV6, struct.pack("!BBHI", 1, code6, 0, 0) + packet.raw[: _MAX_ERROR_V6 - 48]
+        checksum = internet_sum(_pseudo_header(packet.destination, packet.source, ICMPV6, len(body)) + body)
+    return _ip(packet.destination, packet.source, protocol, body[:2] + checksum.to_bytes(2, "big") + body[4:])
 
 
 def _reset(packet: Packet) -> bytes | None:

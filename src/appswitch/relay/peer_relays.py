@@ -69,22 +69,33 @@ class RemotePeer:
     #: The server sent first after a restart. The client's next datagram reopens the conversation as the client's.
     provisional: bool = False
 
+    @property
+    def is_egress_gateway(self) -> bool:
+        return self.kind == datagram.DATA and not self.row and not self.host
+
 
 class PeerRelays:
-    """Sends datagrams to other hosts' relays, and passes each verified one to `on_datagram` with its source address."""
+    """Sends datagrams to other hosts' relays, and passes each verified one to `on_datagram` with its source address.
+
+    `on_new_epoch` is called when this process has started a new epoch by itself, which must then be published.
+    """
 
     def __init__(
-        self, loop: EventLoop, table: Table, stats: Stats, on_datagram: Callable[[Datagram, tuple[str, int]], None]
+        self,
+        loop: EventLoop,
+        table: Table,
+        stats: Stats,
+        on_datagram: Callable[[Datagram, tuple[str, int]], None],
+        on_new_epoch: Callable[[], None],
     ) -> None:
-        self._loop, self._table, self._stats, self._on_datagram = loop, table, stats, on_datagram
-        self._node = LocalNode()
+        self._loop, self._table, self._stats = loop, table, stats
+        self._on_datagram, self._on_new_epoch = on_datagram, on_new_epoch
+        self._node = LocalNode()  # this host's addresses and keys in the cluster
         self._ring: KeyRing | None = None
         self._socket: socket.socket | None = None
         self._sender = DatagramCounters(os.urandom)
-        self._windows = Windows()
+        self._windows = Windows()  # against replays, one for each sender
         self._parts = PartReassembler(loop, lambda: stats.add("udp_incomplete"))
-        #: Called when this process has started a new epoch by itself, which must then be published.
-        self.on_new_epoch: Callable[[], None] = lambda: None
 
     @property
     def epoch(self) -> bytes:
@@ -105,12 +116,8 @@ class PeerRelays:
 
     def join(self, node: LocalNode) -> None:
         """Apply this host's cluster address and keys. Call this at the start and whenever they change."""
-        previous, self._node = self._node, node
-        moved = (node.bind, node.port_range, bool(node.host)) != (
-            previous.bind,
-            previous.port_range,
-            bool(previous.host),
-        )
+        old, self._node = self._node, node
+        moved = node.bind != old.bind or node.port_range != old.port_range or bool(node.host) != bool(old.host)
         self._ring = KeyRing(node.keys) if node.host and node.keys else None
         if not self._sender.incarnation.startswith(tunnel.host_bytes(node.address)):
             self._new_epoch()
@@ -178,7 +185,7 @@ class PeerRelays:
         self._stats.add("udp_sent")
 
     def _check_source(self, received: Datagram, source: str) -> None:
-        """Raise Unauthenticated if a host uses another's epoch, by which conversations are found, or identity."""
+        """Raise Unauthenticated if the host at `source` uses another host's epoch or one of its programs' identity."""
         if not received.sender.startswith(tunnel.host_bytes(source)):
             raise Unauthenticated("it has the epoch of another host's relay")
         check_source(self._table, source, received.party, opens=received.kind & ~datagram.FIRST == datagram.DATA)
@@ -203,11 +210,8 @@ class PeerRelays:
                 continue
             if self._windows.full:  # no sender's window may be evicted, so start a new epoch and publish it
                 self._new_epoch()
-                self.on_new_epoch()
-            whole: Datagram | None = received
-            if received.kind & (datagram.FIRST | datagram.REST):
-                whole = self._parts.join(received)
-            if whole is None:
-                continue
-            self._stats.add("udp_arrived")
-            self._on_datagram(whole, (address[0], address[1]))
+                self._on_new_epoch()
+            whole = self._parts.join(received) if received.kind & (datagram.FIRST | datagram.REST) else received
+            if whole is not None:
+                self._stats.add("udp_arrived")
+                self._on_datagram(whole, (address[0], address[1]))

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import select
 import socket
-from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -13,8 +12,9 @@ from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.model.routing.results import Deny
 from appswitch.relay import packets
+from appswitch.relay.neighbours import Neighbours
 from appswitch.relay.packets import ICMP, Packet, Reason
-from appswitch.relay.program import PacketWriter, RelayProgram
+from appswitch.relay.program import RelayProgram
 
 _ECHO_REQUEST, _ECHO_REPLY = b"\x08\0", b"\0\0"
 _HEADER_SIZE = 8
@@ -27,35 +27,30 @@ _READS_PER_EVENT = 64
 
 @dataclass(slots=True)
 class _Pinger:
-    """A program's raw socket. `targets` maps real destination + ICMP id to the request's (destination, source)."""
+    """A program's raw socket, and the requests that it has sent."""
 
     sock: socket.socket
     idle_timer: Timer
+    #: Maps the address actually pinged, followed by the ICMP identifier, to the request's destination and source.
     targets: dict[bytes, tuple[bytes, bytes]] = field(default_factory=dict)
 
 
 class Pings:
-    """Forwards all containers' pings. `route` applies policy, except for rules with ports or a protocol."""
+    """Forwards all containers' pings. `neighbours` applies policy, except for rules with ports or a protocol."""
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        route: Callable[[RelayProgram, bytes, int, int], bytes | Deny | None],
-        write: PacketWriter,
-    ) -> None:
-        self._loop, self._route, self._write = loop, route, write
+    def __init__(self, loop: EventLoop, neighbours: Neighbours) -> None:
+        self._loop, self._neighbours = loop, neighbours
         self._pingers: dict[RelayProgram, _Pinger] = {}
 
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
         """Forward or deny an echo request. Return False if the packet is none, or cannot be sent."""
         request = packet.transport
         is_echo = packet.protocol == ICMP and request.startswith(_ECHO_REQUEST) and len(request) >= _HEADER_SIZE
-        if not is_echo or packet.is_fragment or len(packet.source) != 4 or program.engine is None:
+        if not is_echo or packet.is_fragment or len(packet.source) != 4 or program.engine_socket is None:
             return False
-        route = self._route(program, packets.table_form(packet.destination), 0, ICMP)
+        route = self._neighbours.route(program, packets.table_form(packet.destination), 0, ICMP)
         if isinstance(route, Deny):
-            if (refusal := packets.unreachable(packet, Reason.POLICY)) is not None:
-                self._write(program, refusal)
+            program.refuse(packet, Reason.POLICY)
             return True
         if route is None:
             return False
@@ -85,7 +80,7 @@ class Pings:
                 if reply is None or not reply.transport.startswith(_ECHO_REPLY):
                     continue
                 if (addresses := pinger.targets.get(reply.source + reply.transport[4:6])) is not None:
-                    self._write(program, packets.icmp(*addresses, reply.transport))
+                    program.write(packets.icmp(*addresses, reply.transport))
 
     def detach(self, program: RelayProgram) -> None:
         if (pinger := self._pingers.pop(program, None)) is not None:

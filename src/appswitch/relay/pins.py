@@ -33,9 +33,8 @@ class Pins:
         data = b""
         with suppress(OSError), open(path, "rb") as file:
             data = file.read()
-        records = (
-            data[offset : offset + _RECORD_SIZE] for offset in range(0, len(data) - _RECORD_SIZE + 1, _RECORD_SIZE)
-        )
+        offsets = range(0, len(data) - _RECORD_SIZE + 1, _RECORD_SIZE)
+        records = (data[offset : offset + _RECORD_SIZE] for offset in offsets)
         values = {record[:DIGEST_SIZE]: record[DIGEST_SIZE:] for record in records if record != _FREE}
         #: The slot number and the value of each pin.
         self._pins = {key: (slot, value) for slot, (key, value) in enumerate(values.items())}

@@ -1,66 +1,69 @@
 """The relay's record of one program: its network device, addresses, identity and helper sockets.
 
-Each program has its own network namespace. A container also has a second one, its sandbox, made by its engine (Docker,
-Podman), with "engine addresses". Addresses are packed (4 or 16 bytes) or in the service table's 16-byte form.
+Each program has its own network namespace with one device, whose other end the relay reads and writes. A container also
+has the namespace that its engine (Docker, Podman) made, called its sandbox. The addresses that the engine assigned
+there are its "engine addresses".
+
+An address is either packed, as in a packet (4 or 16 bytes), or in table form (16 bytes, with IPv4 mapped into IPv6).
 """
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import sys
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, nullcontext
-from typing import Any, Protocol
 
 from appswitch.channel import messages
 from appswitch.linux import device, other_namespace
 from appswitch.linux.sockopt import SO_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
-from appswitch.model.address import LOOPBACK4, is_v4
+from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
-from appswitch.relay.packets import Reassembler, packed, table_form
-
-#: The IPv6 source address of a program that has no other. It is valid only in its namespace (launch.namespace_setup).
-LINK_LOCAL = b"\xfe\x80" + bytes(13) + b"\1"
+from appswitch.relay import batches, packets
+from appswitch.relay.conntrack import Hop
+from appswitch.relay.packets import FourTuple, Packet, Reason, Reassembler, packed, table_form
 
 
 class RelayProgram:
-    """A program that is attached to the relay. `fd` is its device, and `sockets` are its DNS sockets on loopback.
-
-    If `identity` is None, the supervisor sent none, and the program's datagrams are not forwarded. `diag` queries its
-    bound ports, and `route` sets routing rules in its namespace; either is None if that is not possible.
-    """
+    """A program that is attached to the relay. Without an `identity` (name, virtual IP, tags), it gets only DNS."""
 
     def __init__(self, message: messages.AttachDevice) -> None:
         """Take over the message's descriptors. If it is invalid, close them and raise ValueError or OSError."""
         self.id, self.name = message.number, message.name or str(message.number)
+        #: Its device's descriptor (-1 once closed), and which kind of device that is, such as "tun".
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
         #: Whether it is a container that uses its engine's resolv.conf, and sees its engine address as its own.
         self.engine_first = self.container is not None and self.container.engine_first
-        self.sandbox = 0 if self.container is None else self.container.sandbox  # the namespace's cookie
-        self.expected, self.links = dict(message.expected), dict(message.links)
+        #: The kernel's id (cookie) of its sandbox, or 0 if it is not a container.
+        self.sandbox_id = 0 if self.container is None else self.container.sandbox
+        #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.
+        self.expected_names, self.aliases = dict(message.expected), dict(message.links)
+        #: How it reaches the outside (`--egress`).
         self.egress, self.by_gateway = message.egress, message.egress == "gateway"
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
-        #: For each fragmented datagram in progress: its conntrack entry, and its reassembly for another host.
-        self.fragments: dict[bytes, tuple[Any, Reassembler]] = {}
+        #: For each fragmented datagram that it is sending: the conntrack entry, and the fragments so far.
+        self.fragments: dict[bytes, tuple[Hop, Reassembler]] = {}
         #: Whether its health check is failing.
         self.failing = False
         #: The last iteration of the event loop in which it sent packets.
         self.last_iteration = -1
-        #: When its waiting conversations are offloaded to the kernel even if its device still has packets queued, or 0.
-        self.settle_deadline = 0.0
+        #: Conversations move into the kernel (`offload/`) once its device has no packets queued, or at this time at the
+        #: latest. 0 if none is waiting to move.
+        self.offload_deadline = 0.0
         fds = [fd for fd in (*message.dns, message.diag, message.route, message.engine) if fd is not None]
         sockets: dict[int | None, socket.socket] = {}
         try:
             if self.kind not in device.LINK_HEADER_SIZE:
                 raise ValueError(f"unknown kind of device {self.kind!r}")
-            self.addresses = {_packed(text) for text in message.vips}
+            self.addresses = {_parse_address(text) for text in message.vips}
             for fd in fds:
                 sockets[fd] = socket.socket(fileno=fd)
             os.set_blocking(self.fd, False)
@@ -69,15 +72,17 @@ class RelayProgram:
                 os.close(sockets[fd].detach() if fd in sockets else fd)
             raise
         if self.identity is not None:
-            self.addresses.add(self.identity.source4[12:])  # an IPv6 identity also has this IPv4 address on its device
+            self.addresses.add(packed(self.identity.source4))  # even with an IPv6 virtual IP, it has an IPv4 address
         self.set_attachments(() if self.container is None else self.container.attachments)
-        self.sockets = [sockets[fd] for fd in message.dns]
+        #: The sockets at port 53 of its loopback, on which the relay answers DNS, and their kernel ids.
+        self.dns_sockets = [sockets[fd] for fd in message.dns]
         self.dns_cookies = {
-            int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.sockets
+            int.from_bytes(sock.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8), sys.byteorder) for sock in self.dns_sockets
         }
-        #: For a container, a socket in its engine's network namespace.
-        self.engine = sockets.get(message.engine)
-        self.route = sockets.get(message.route)
+        #: For a container, a socket in its sandbox, by which the relay enters that namespace.
+        self.engine_socket = sockets.get(message.engine)
+        #: Netlink sockets in its own namespace, if available: to set routing rules, and to list its UDP sockets.
+        self.rule_socket = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
 
     @property
@@ -89,20 +94,44 @@ class RelayProgram:
     def set_attachments(self, attachments: Sequence[Attachment]) -> None:
         """Update a container's engine networks. Old addresses stay valid: sockets may still be bound to them."""
         self.attachments = tuple(attachments)
-        self.engine_addresses = tuple(_packed(each.address) for each in attachments)
+        self.engine_addresses = tuple(_parse_address(each.address) for each in attachments)
         self.addresses.update(self.engine_addresses)
 
-    def close_netlink(self) -> None:
-        if self.engine is not None:
-            self.engine.close()
-        if self.diag is not None:
-            self.diag.socket.close()
-        if self.route is not None:
-            self.route.close()
+    def close_sockets(self) -> None:
+        diag_socket = None if self.diag is None else self.diag.socket
+        for sock in (*self.dns_sockets, self.engine_socket, diag_socket, self.rule_socket):
+            if sock is not None:
+                sock.close()
 
     def outer_network(self) -> AbstractContextManager[None]:
         """Enter the network from which it reaches the outside: its engine's, or the host's. Raises OSError."""
-        return nullcontext() if self.engine is None else other_namespace.of_socket(self.engine.fileno())
+        return nullcontext() if self.engine_socket is None else other_namespace.of_socket(self.engine_socket.fileno())
+
+    def write(self, packet: bytes, offload: Unfinished = FINISHED) -> bool:
+        """Deliver a packet to the program. Return False if it is too long for the device.
+
+        `offload` says what checksumming or segmentation remains. It is done here if the device cannot pass it on.
+        """
+        if self.fd >= 0:
+            try:
+                if not offload.start or device.has_vnet_header(self.kind):
+                    device.write_packet(self.fd, self.kind, packet, offload)
+                else:
+                    for segment in batches.segment(packet, offload):
+                        device.write_packet(self.fd, self.kind, segment)
+            except OSError as error:
+                return error.errno != errno.EMSGSIZE
+        return True
+
+    def refuse(self, packet: Packet, reason: Reason) -> None:
+        """Send the program an ICMP error about one of its packets."""
+        if (error := packets.unreachable(packet, reason)) is not None:
+            self.write(error)
+
+    def refuse_earlier(self, sent: FourTuple, reason: Reason, payload: bytes = b"") -> None:
+        """Send the program an ICMP error about a datagram that the relay has already forwarded."""
+        if (packet := packets.datagram_packet(sent, payload)) is not None:
+            self.refuse(packet, reason)
 
     def may_send_from(self, address: bytes) -> bool:
         """Return whether the program may use the packed `address` as a source.
@@ -116,98 +145,88 @@ class RelayProgram:
             return address[0] == 127
         return address[0] == 0xFE and address[1] & 0xC0 == 0x80
 
-    def local(self, address: bytes) -> bytes:
-        """Return one of its addresses, given in the table's form, packed and as its own namespace knows it.
+    def local_address(self, address: bytes) -> bytes:
+        """Convert one of its addresses from table form to the packed address that its device has for it.
 
-        A program with an IPv4 virtual IP receives IPv6 at `LINK_LOCAL`.
+        A program with an IPv4 virtual IP receives IPv6 at fe80::1 (`OWN_LINK`), except at its engine addresses.
         """
         assert self.identity is not None
         if is_v4(address):
             return address[12:]
-        return LINK_LOCAL if is_v4(self.identity.vip) and address not in self.engine_addresses else address
+        return OWN_LINK if is_v4(self.identity.vip) and address not in self.engine_addresses else address
 
     def reply_sources(self, address: bytes) -> tuple[bytes, ...]:
         """Return the source addresses from which it may reply to datagrams for the packed `address`, likeliest first.
 
-        Without an IPv4 virtual IP, its sockets on 0.0.0.0 send from 127.0.0.1 (launch.namespace_setup). In a container
-        they send from the engine's address or from the virtual IP, whichever of them was addressed.
+        The kernel chooses the source for a socket on 0.0.0.0, so it can differ from the address that was contacted.
         """
         assert self.identity is not None
-        if self.engine_first:
-            same_family = [
-                engine_address for engine_address in self.engine_addresses if len(engine_address) == len(address)
-            ]
+        if self.engine_first:  # its routes prefer the engine addresses
+            same_family = [each for each in self.engine_addresses if len(each) == len(address)]
             return tuple(dict.fromkeys([*same_family, address]))
-        if len(address) == 4 and not is_v4(self.identity.vip):
-            return LOOPBACK4[12:], address
+        if len(address) == 4 and not is_v4(self.identity.vip):  # it sends IPv4 from 127.0.0.1
+            return packed(LOOPBACK4), address
         return (self._virtual_address_for(address), address) if address in self.engine_addresses else (address,)
 
     def _virtual_address_for(self, address: bytes) -> bytes:
+        """Return its packed virtual IP, or what stands for that in the family of the packed `address`."""
         assert self.identity is not None
-        return self.local(self.identity.source_for(table_form(address)))
+        return self.local_address(self.identity.source_for(table_form(address)))
 
-    def receives_at(self, source: bytes, source_port: int, destination: bytes, port: int) -> bytes:
-        """Return where a datagram for an engine address finds a socket: at that address, the virtual IP, or b""."""
-        candidates = [destination] * (destination in self.engine_addresses) + [self._virtual_address_for(destination)]
-        return next(
-            (candidate for candidate in candidates if self.has_socket_for(source, source_port, candidate, port)), b""
-        )
+    def receiving_address(self, source: bytes, source_port: int, destination: bytes, port: int) -> bytes | None:
+        """Return where a socket takes a datagram for an engine address: there, at the virtual IP, or nowhere (None)."""
+        if destination in self.engine_addresses and self.has_socket_for(source, source_port, destination, port):
+            return destination
+        virtual = self._virtual_address_for(destination)
+        return virtual if self.has_socket_for(source, source_port, virtual, port) else None
 
-    def shares(self, other: RelayProgram, destination: bytes) -> bool:
-        """Return whether what it sends to `destination` may reach `other`, a program with the same virtual IP.
+    def shares_address(self, other: RelayProgram, address: bytes) -> bool:
+        """Return whether what it sends to one of its own addresses (in table form) may reach `other`.
 
-        `destination` is one of its own addresses, in the table's form. `SandboxTable.visible` decides the same for TCP.
+        Both programs have the same virtual IP. `SandboxTable.visible` decides the same for TCP.
         """
         assert self.identity is not None
         assert other.identity is not None
         ours, theirs = self.container, other.container
-        if self.sandbox == other.sandbox:
+        if self.sandbox_id == other.sandbox_id:
             return True
-        if destination != self.identity.vip:  # engine addresses and a `private` loopback stay within one sandbox
+        if address != self.identity.vip:  # engine addresses and a `private` loopback stay within one sandbox
             private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
-            return not private and packed(destination) not in self.engine_addresses
+            return not private and packed(address) not in self.engine_addresses
         if ours is None or not ours.private:
             return True
         # An `exclusive` container's virtual IP means only its own sandbox. Otherwise the engine's networks decide.
         return not ours.exclusive and isolation_reason(self.identity.tags, other.identity.tags) is None
 
     def has_socket_for(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
-        """Return whether a socket would receive this. Without `diag`, assume so; its kernel sends any ICMP error."""
+        """Return whether one of its sockets would receive such a datagram. Assume so if the kernel cannot be asked."""
         return self.diag is None or self.diag.has_receiver(source, source_port, destination, port)
 
-    def row(
-        self, port: int, bound: bytes, *, instance: int = 0, dual: bool = False, cookie: int = 0, since: float = 0.0
-    ) -> Service:
-        """Return a service row for one of its UDP ports. A row without a `cookie` stands for any of its sockets."""
+    def service_row(self, port: int, bound: bytes) -> Service:
+        """Describe its UDP port at the address `bound` (in table form) as an entry of the service table."""
         identity = self.identity
         assert identity is not None
         return Service(
             vip=identity.vip,
             port=port,
-            instance=instance or instance_number(self.id),
+            instance=instance_number(self.id),
             program=self.id,
             name=identity.name,
             tags=identity.tags,
             bound=bound,
-            dual=dual,
+            dual=False,
             listener="",
             real=("", 0),
             balance=self.balance,
             transport="auto",
-            since=since or self.since,
+            since=self.since,
             uid=identity.uid,
-            cookie=cookie,
+            cookie=0,  # no particular socket
             proto=UDP,
             weight=self.weight,
             alone=not identity.named,
         )
 
 
-class PacketWriter(Protocol):
-    """A function that delivers a packet to a program's namespace, completing any offload that its device lacks."""
-
-    def __call__(self, program: RelayProgram, packet: bytes, offload: Unfinished = FINISHED, /) -> object: ...
-
-
-def _packed(text: str) -> bytes:
+def _parse_address(text: str) -> bytes:
     return socket.inet_pton(socket.AF_INET6 if ":" in text else socket.AF_INET, text)

@@ -1,12 +1,11 @@
-"""Rewrites the addresses and ports of UDP packets, and parses ICMP errors about them. Pure."""
+"""Rewrites the addresses and ports of UDP packets, and parses ICMP errors about them."""
 
 from __future__ import annotations
 
 import struct
 from typing import NamedTuple
 
-from appswitch.relay.conntrack import Rewrite
-from appswitch.relay.packets import ICMP, ICMPV6, UDP, Packet, Reason, internet_sum, pseudo_sum
+from appswitch.relay.packets import ICMP, ICMPV6, UDP, FourTuple, Packet, Reason, internet_sum, pseudo_sum
 
 _UNREACHABLE4, _UNREACHABLE6 = 3, 1
 #: The meaning of the ICMP and ICMPv6 codes that a receiver's kernel sends. Any other code means `Reason.HOST`.
@@ -14,24 +13,24 @@ _REASONS4 = {3: Reason.PORT, 9: Reason.POLICY, 10: Reason.POLICY, 13: Reason.POL
 _REASONS6 = {4: Reason.PORT, 1: Reason.POLICY}
 
 
-def rewrite(packet: Packet, change: Rewrite) -> bytes:
-    """Apply `change`; a later fragment has no ports. The UDP checksum is updated incrementally (RFC 1624)."""
+def rewrite(packet: Packet, new: FourTuple) -> bytes:
+    """Return the packet with new addresses and ports. The UDP checksum is updated incrementally (RFC 1624)."""
     raw = bytearray(packet.raw)
     v4 = len(packet.source) == 4
     start, end = (12, 20) if v4 else (8, 40)
     before = bytes(raw[start:end])
-    raw[start:end] = after = change.source + change.destination
+    raw[start:end] = after = new.source + new.destination
     if v4:
         raw[10:12] = b"\0\0"
         raw[10:12] = internet_sum(bytes(raw[: packet.l4_offset])).to_bytes(2, "big")
     if packet.is_first and packet.protocol == UDP and len(raw) >= packet.l4_offset + 8:
         offset = packet.l4_offset
         before += bytes(raw[offset : offset + 4])
-        raw[offset : offset + 4] = ports = struct.pack("!HH", change.source_port, change.port)
+        raw[offset : offset + 4] = ports = struct.pack("!HH", new.source_port, new.port)
         checksum = int.from_bytes(raw[offset + 6 : offset + 8], "big")
-        if packet.offload.start:
+        if packet.offload.start:  # the checksum is deferred to the receiving kernel, and covers only the pseudo-header
             length = int.from_bytes(raw[offset + 4 : offset + 6], "big")
-            raw[offset + 6 : offset + 8] = pseudo_sum(change.source, change.destination, length).to_bytes(2, "big")
+            raw[offset + 6 : offset + 8] = pseudo_sum(new.source, new.destination, length).to_bytes(2, "big")
         elif checksum:  # 0 means that there is no checksum
             raw[offset + 6 : offset + 8] = _update_checksum(checksum, before, after + ports).to_bytes(2, "big")
     return bytes(raw)
@@ -44,13 +43,10 @@ def _update_checksum(checksum: int, before: bytes, after: bytes) -> int:
 
 
 class IcmpError(NamedTuple):
-    """An ICMP error about a datagram: the reason, and the quoted packed addresses, ports and start of the payload."""
+    """An ICMP error about a datagram: the reason, and the quoted addresses, ports and start of the payload."""
 
     reason: Reason
-    source: bytes
-    source_port: int
-    destination: bytes
-    port: int
+    quoted: FourTuple
     payload: bytes
 
 
@@ -64,13 +60,13 @@ def parse_icmp_error(packet: Packet) -> IcmpError | None:
         header = (quoted[0] & 15) * 4 if quoted else 0
         if header < 20 or len(quoted) < header + 4 or quoted[9] != UDP:
             return None
-        addresses, reason = (quoted[12:16], quoted[16:20]), _REASONS4.get(code, Reason.HOST)
+        source, destination, reason = quoted[12:16], quoted[16:20], _REASONS4.get(code, Reason.HOST)
     elif packet.protocol == ICMPV6 and icmp_type == _UNREACHABLE6:
         header = 40
         if len(quoted) < header + 4 or quoted[6] != UDP:
             return None
-        addresses, reason = (quoted[8:24], quoted[24:40]), _REASONS6.get(code, Reason.HOST)
+        source, destination, reason = quoted[8:24], quoted[24:40], _REASONS6.get(code, Reason.HOST)
     else:
         return None
     source_port, port = struct.unpack_from("!HH", quoted, header)
-    return IcmpError(reason, addresses[0], source_port, addresses[1], port, quoted[header + 8 :])
+    return IcmpError(reason, FourTuple(source, source_port, destination, port), quoted[header + 8 :])

@@ -23,6 +23,7 @@ class ConversationRecorder:
         self._started_at = clock.now()
 
     def reached(self, program: RelayProgram, reach: Reach, row: Service) -> None:
+        """Record a conversation that the routing decision `reach` has led to the service instance `row`."""
         self._outcomes.add(reached(program.id, reach, row, "remote" if row.remote else "relay"), self._started_at)
 
     def went_outside(self, program: RelayProgram, packet: Packet, decision: GoOutside) -> None:
@@ -34,15 +35,11 @@ class ConversationRecorder:
 
     def rejected(self, program: RelayProgram, packet: Packet, decision: Deny | Refuse) -> None:
         assert program.identity is not None
-        destination = table_form(packet.destination), packet.port
-        flow = self._flow(program, packet)
-        if (
-            isinstance(decision, Deny)
-            and flow.service is None
-            and self._table.sandboxes.at(destination[0], None) is not None
-        ):
+        address, flow = table_form(packet.destination), self._flow(program, packet)
+        # An address that a container engine assigned has no name in the table, but the denial has one.
+        if isinstance(decision, Deny) and flow.service is None and self._table.sandboxes.at(address, None) is not None:
             flow = flow._replace(service=decision.service)
-        self._outcomes.rejected(program.identity, decision, destination, flow)
+        self._outcomes.rejected(program.identity, decision, (address, packet.port), flow)
 
     def refused_remotely(self, program: RelayProgram, packet: Packet, reason: Reason) -> None:
         """Record a conversation that the other hosts refused when they were asked for a receiver."""

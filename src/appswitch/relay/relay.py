@@ -13,7 +13,7 @@ import resource
 import select
 import socket
 import time
-from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import Any, NoReturn
 
@@ -25,9 +25,9 @@ from appswitch.dns.answers import NameDirectory, decide
 from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
-from appswitch.linux.vnet import FINISHED, Unfinished
-from appswitch.model.address import pack
-from appswitch.relay import batches, dns_streams, packets
+from appswitch.linux.vnet import FINISHED
+from appswitch.model.address import pack, show, unpack
+from appswitch.relay import dns_streams, packets
 from appswitch.relay.datagrams import UdpRouter
 from appswitch.relay.dns_queries import Deliver, DnsQueries
 from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
@@ -45,52 +45,14 @@ NEW_CONVERSATION_COST = 8  # how many packets of that budget a new conversation 
 log = logging.getLogger("appswitch.relay")
 
 
-def run(
-    control: socket.socket,
-    open_table: Callable[[], tuple[NameDirectory, Table | None]],
-    *,
-    domain: str,
-    virtual_range: str,
-    run_dir: str,
-    upstreams: list[str] | None,
-    stats: Stats,
-    host_file: str = resolv_conf.HOST_PATH,
-) -> NoReturn:
-    """Serve until the supervisor closes `control`, then exit with status 0.
-
-    `open_table` is called once, in this process; without a table, only DNS is served. `virtual_range` is in CIDR
-    notation. `run_dir` receives the socket for DNS over TCP, and the resolv.conf that programs see. `upstreams` are
-    numeric addresses to query instead of the resolvers in `host_file`, the host's resolv.conf, which is reread when it
-    changes. Raises OSError if the socket cannot be created, and ValueError if an upstream is not an address.
-    """
-    _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
-    directory, table = open_table()
-    relay = Relay(
-        control,
-        directory,
-        domain=domain,
-        virtual_range=virtual_range,
-        run_dir=run_dir,
-        upstreams=upstreams,
-        stats=stats,
-        host_file=host_file,
-        table=table,
-    )
-    try:
-        relay.serve()
-    finally:
-        relay.close()
-    raise SystemExit(0)
-
-
 class Relay:
-    """Owns the event loop and the attached programs, and dispatches their packets. See `run` for the parameters."""
+    """Owns the event loop and the attached programs, and dispatches their packets."""
 
     def __init__(
         self,
         control: socket.socket,
         directory: NameDirectory,
+        table: Table,
         *,
         domain: str,
         virtual_range: str,
@@ -98,30 +60,42 @@ class Relay:
         upstreams: list[str] | None,
         stats: Stats,
         host_file: str = resolv_conf.HOST_PATH,
-        table: Table | None = None,
     ) -> None:
+        """Raises OSError if a socket cannot be created, and ValueError if an upstream is not an address.
+
+        `directory` has the DNS names of the service table `table`. `virtual_range` is in CIDR notation. `run_dir`
+        receives the socket for DNS over TCP, and the resolv.conf that programs see. `upstreams` are numeric addresses
+        to query instead of the resolvers in `host_file`, the host's resolv.conf, which is reread when it changes.
+        """
         self._control, self._stats = control, stats
-        self._loop = EventLoop()
+        self._loop = loop = EventLoop()
         self._resolver_file = ResolverFile(run_dir, domain, virtual_range, host_file)
-        host_forwarder = Forwarder(self._loop, stats, upstreams, host=self._resolver_file.refresh)
+        host_forwarder = Forwarder(loop, stats, upstreams, host=self._resolver_file.refresh)
         path = os.path.join(run_dir, dns_streams.SOCKET_NAME)
-        self._streams = dns_streams.DnsStreams(self._loop, path, self._resolve_stream)
+        self._streams = dns_streams.DnsStreams(loop, path, self._resolve_stream)
         self._programs: dict[int, RelayProgram] = {}
         self._log_limiter = LogLimiter()
-        self._datagrams: UdpRouter | None = None
-        if table is not None:
-            self._datagrams = UdpRouter(self._loop, table, stats, virtual_range, run_dir, self._write)
-        gateways = self._datagrams.gateways if self._datagrams is not None and upstreams is None else None
-        route = None if self._datagrams is None else self._datagrams.neighbours.route
-        self._resolvers = Resolvers(self._loop, stats, host_forwarder, gateways, route)
-        self._pings = None if route is None else Pings(self._loop, route, self._write)
+        self._datagrams = UdpRouter(loop, table, stats, virtual_range, run_dir)
+        gateways = self._datagrams.gateways if upstreams is None else None
+        self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._datagrams.neighbours)
+        self._pings = Pings(loop, self._datagrams.neighbours)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
-        self._queries = DnsQueries(self._loop, directory, table, self._resolvers, stats, answer)
-        self._reply_cache = None if table is None else DnsReplyCache(table.version)
+        self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer)
+        self._reply_cache = DnsReplyCache(table.version)
         self._stopped = False
         self._iteration = 0
         control.setblocking(False)
-        self._loop.watch(control.fileno(), select.EPOLLIN, self._on_control)
+        loop.watch(control.fileno(), select.EPOLLIN, self._on_control)
+
+    def run(self) -> NoReturn:
+        """Serve until the supervisor closes the control socket, then exit with status 0."""
+        _, max_fds = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (max_fds, max_fds))
+        try:
+            self.serve()
+        finally:
+            self.close()
+        raise SystemExit(0)
 
     def serve(self) -> None:
         while not self._stopped:
@@ -130,12 +104,10 @@ class Relay:
 
     def close(self) -> None:
         """Close everything except the control socket."""
-        if self._datagrams is not None:
-            self._datagrams.affinity.close()  # first, so that the pins remain for the next relay process
+        self._datagrams.affinity.close()  # first, so that the next relay process finds which server each client had
         for program in list(self._programs.values()):
             self._detach(program)
-        if self._datagrams is not None:
-            self._datagrams.close()
+        self._datagrams.close()
         self._resolvers.close()
         self._streams.close()
         self._loop.close()
@@ -153,8 +125,7 @@ class Relay:
     def _handle_message(self, message: Message) -> None:
         match message:
             case messages.SetNode(node):
-                if self._datagrams is not None:
-                    self._datagrams.join(node)
+                self._datagrams.join(node)
                 # Acknowledge, because this whole host must use a new key before other hosts learn of it.
                 codec.send(self._control, messages.NodeApplied())
             case messages.AttachDevice():
@@ -170,9 +141,9 @@ class Relay:
                     if message.answer:
                         codec.send(self._control, messages.Attached(program.id))
             case messages.SetTags(program_id, tags, request):
-                if program_id in self._programs and self._datagrams is not None:
+                if program_id in self._programs:
                     self._datagrams.retag(self._programs[program_id], tags)
-                self._clear_reply_cache()
+                self._reply_cache.clear()
                 codec.send(self._control, messages.Tagged(request))
             case messages.DetachDevice(program_id) if program_id in self._programs:
                 self._detach(self._programs[program_id])
@@ -182,24 +153,20 @@ class Relay:
         self._resolver_file.refresh()
         self._programs[program.id] = program
         self._loop.watch(program.fd, select.EPOLLIN, partial(self._on_device, program))
-        for sock in program.sockets:
+        for sock in program.dns_sockets:
             self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_dns_socket, program, sock))
-        if self._datagrams is not None:
-            self._datagrams.attach(program)
+        self._datagrams.attach(program)
 
     def _detach(self, program: RelayProgram) -> None:
         self._programs.pop(program.id, None)
-        if self._datagrams is not None:
-            self._datagrams.detach(program)
-        if self._pings is not None:
-            self._pings.detach(program)
+        self._datagrams.detach(program)
+        self._pings.detach(program)
         self._log_limiter.forget(program.id)
-        self._clear_reply_cache()
+        self._reply_cache.clear()
         self._drop_device(program)
-        for sock in program.sockets:
+        for sock in program.dns_sockets:
             self._loop.forget(sock.fileno())
-            sock.close()
-        program.close_netlink()
+        program.close_sockets()
 
     def _drop_device(self, program: RelayProgram) -> None:
         if program.fd >= 0:
@@ -212,9 +179,9 @@ class Relay:
     def _on_device(self, program: RelayProgram, _events: int) -> None:
         """Read and handle the packets that a program has sent, up to its budget for this iteration."""
         # If packets come one at a time, a second read that finds nothing costs more than another iteration.
-        budget = PACKET_BUDGET if program.last_iteration == self._iteration - 1 or program.settle_deadline else 1
+        budget = PACKET_BUDGET if program.last_iteration == self._iteration - 1 or program.offload_deadline else 1
         program.last_iteration = self._iteration
-        fast_path = self._datagrams.fast_path(program) if self._datagrams is not None else None
+        fast_path = self._datagrams.fast_paths.get(program.id)
         now, drained = time.monotonic(), False
         while budget > 0 and program.fd >= 0:
             try:
@@ -242,8 +209,8 @@ class Relay:
         if fast_path is not None:
             fast_path.flush()
         # Conversations move into the kernel once the queue is empty, so that later datagrams overtake none.
-        if program.settle_deadline and (drained or program.settle_deadline < now) and self._datagrams is not None:
-            self._datagrams.settle(program)
+        if program.offload_deadline and (drained or program.offload_deadline < now):
+            self._datagrams.offload.offload_waiting(program)
 
     def _on_packet(self, program: RelayProgram, packet: packets.Packet) -> bool:
         """Handle a packet on the slow path. Return whether it was costly, because it had to be routed."""
@@ -251,22 +218,17 @@ class Relay:
             self._stats.add("spoofed")
             return False
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not _is_own_server(program, packet):
-            server, reply = packets.table_form(packet.destination), partial(self._deliver_dns_answer, program, packet)
+            server, deliver = packets.table_form(packet.destination), partial(_deliver_to_device, program, packet)
             for query in packet.payloads:
-                answer = self._queries.resolve(query, program.id, program, server, False, reply)
-                if (
-                    answer
-                    and self._reply_cache
-                    and len(packet.payloads) == 1
-                    and (sent := packets.udp_reply(packet, answer))
-                ):
-                    self._reply_cache.put(program.id, packet.raw, sent)
+                cacheable = self._queries.resolve(query, program.id, program, server, False, deliver)
+                if cacheable and len(packet.payloads) == 1 and (reply := packets.udp_reply(packet, cacheable)):
+                    self._reply_cache.put(program.id, packet.raw, reply)
             if packet.payloads:
                 return False
-        elif self._datagrams is not None and program.identity is not None:
+        elif program.identity is not None:
             if packet.protocol == packets.UDP:
                 return self._datagrams.forward(program, packet)
-            if self._pings is not None and self._pings.forward(program, packet):
+            if self._pings.forward(program, packet):
                 return True
             if packet.protocol in (packets.ICMP, packets.ICMPV6):
                 self._datagrams.on_icmp_error(program, packet)
@@ -276,49 +238,22 @@ class Relay:
     def _refuse(self, program: RelayProgram, packet: packets.Packet) -> None:
         """Reject a packet that the relay does not forward, with an ICMP error or a TCP reset."""
         refusal = packets.refusal(packet)
-        if refusal is not None:
-            self._stats.add("datagrams_refused")
-            self._log_refusal(program, packet)
-            self._write(program, refusal)
-
-    def _log_refusal(self, program: RelayProgram, packet: packets.Packet) -> None:
+        if refusal is None:
+            return
+        self._stats.add("datagrams_refused")
         subject = (packet.protocol, packet.destination, packet.port)
         if self._log_limiter.should_log(program.id, subject, time.monotonic()):
-            destination = packets.text(packet.destination)
-            if packet.port:
-                destination = f"[{destination}]" if ":" in destination else destination
-                destination += f":{packet.port}"
+            address = packets.table_form(packet.destination)
             log.info(
                 "%s from %s (%s) to %s refused: this protocol is not supported",
                 {packets.UDP: "datagram", packets.TCP: "TCP segment"}.get(packet.protocol, "packet"),
                 program.name,
                 packets.text(packet.source),
-                destination,
+                show(address, packet.port) if packet.port else unpack(address),
             )
+        program.write(refusal)
 
-    def _deliver_dns_answer(self, program: RelayProgram, packet: packets.Packet, answer: bytes | None) -> None:
-        """Send a DNS answer to the program, truncated if it is too long for the device."""
-        if answer is None:
-            return
-        if not self._send_reply(program, packet, answer):
-            self._send_reply(program, packet, dns.truncated(answer))
-
-    def _send_reply(self, program: RelayProgram, packet: packets.Packet, answer: bytes) -> bool:
-        reply = packets.udp_reply(packet, answer)
-        return reply is not None and self._write(program, reply)
-
-    def _write(self, program: RelayProgram, packet: bytes, offload: Unfinished = FINISHED, /) -> bool:
-        """Deliver a packet to the program's namespace. Return False if it is too long for the device."""
-        if program.fd >= 0:
-            try:
-                if not offload.start or device.has_vnet_header(program.kind):
-                    device.write_packet(program.fd, program.kind, packet, offload)
-                else:
-                    for segment in batches.segment(packet, offload):
-                        device.write_packet(program.fd, program.kind, segment)
-            except OSError as error:
-                return error.errno != errno.EMSGSIZE
-        return True
+    # ---- DNS ----
 
     def _on_dns_socket(self, program: RelayProgram, sock: socket.socket, _events: int) -> None:
         """Resolve the queries at one of the program's DNS sockets on loopback."""
@@ -328,35 +263,37 @@ class Relay:
                 query, client = sock.recvfrom(dns.MAX_SIZE, socket.MSG_DONTWAIT)
             except OSError:  # nothing more to read, or an ICMP error because a client did not wait for its answer
                 return
-
-            def deliver(answer: bytes | None, client: Any = client) -> None:
-                if answer is not None and sock.fileno() >= 0:
-                    try:
-                        sock.sendto(answer, socket.MSG_DONTWAIT, client)
-                    except OSError:
-                        pass
-
-            self._queries.resolve(query, program.id, program, server, False, deliver)
-
-    # ---- DNS ----
+            self._queries.resolve(query, program.id, program, server, False, partial(_deliver_to_socket, sock, client))
 
     def _answer_from_cache(self, program: RelayProgram, frame: bytes) -> bool:
         """Answer a DNS query from the reply cache. Return False on a miss."""
         query = frame[device.PREFIX_SIZE[program.kind] :]
-        if self._reply_cache is None or (reply := self._reply_cache.get(program.id, query)) is None:
+        if (reply := self._reply_cache.get(program.id, query)) is None:
             return False
         self._stats.add("dns_answered")
         self._stats.add("dns_reused")
-        self._write(program, reply)
-        self._queries.record(program, query[MESSAGE_OFFSET:], reply[MESSAGE_OFFSET:])
+        program.write(reply)
+        self._queries.recording.record_table_answer(program, query[MESSAGE_OFFSET:], reply[MESSAGE_OFFSET:])
         return True
-
-    def _clear_reply_cache(self) -> None:
-        if self._reply_cache is not None:
-            self._reply_cache.clear()
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self._queries.resolve(query, program, self._programs.get(program), server, True, deliver)
+
+
+def _deliver_to_device(program: RelayProgram, query: packets.Packet, answer: bytes | None) -> None:
+    """Send a DNS answer to the program, truncated if it is too long for the device."""
+    if answer is None:
+        return
+    reply = packets.udp_reply(query, answer)
+    is_sent = reply is not None and program.write(reply)
+    if not is_sent and (reply := packets.udp_reply(query, dns.truncated(answer))):
+        program.write(reply)
+
+
+def _deliver_to_socket(sock: socket.socket, client: Any, answer: bytes | None) -> None:
+    if answer is not None:
+        with suppress(OSError):  # the buffer is full, or the program has ended and the socket is closed
+            sock.sendto(answer, socket.MSG_DONTWAIT, client)
 
 
 def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:

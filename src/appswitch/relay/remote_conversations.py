@@ -1,19 +1,21 @@
 """Forwards UDP conversations between programs on different hosts, from relay to relay. Both relays apply policy.
 
-This file serves both the client's host and the server's. An epoch is the random id of one run of a relay. A flow is a
-conversation in the conntrack table. Each of its hops sends the datagrams with one key (addresses and ports) to `to`,
-rewritten by `change`. A row is an entry of the service table: one instance of a service.
+This file serves both the client's host and the server's. A flow is a conversation in the conntrack table. Each of its
+hops sends the datagrams with one key (addresses and ports) to `to`, with the addresses of `rewrite`. A row is an entry
+of the service table: one instance of a service, whose `real` is the address of its host's relay. An epoch is the random
+id of one run of a relay. A datagram between relays is DATA for a server, an ANSWER for a client, an error (NOBODY,
+DENIED), or a query for a receiver (ASK), to which TELL is the response.
 """
 
 from __future__ import annotations
 
 import struct
-from collections.abc import Callable, Iterable
-from dataclasses import replace
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass, replace
 from itertools import islice
 from random import Random
-from typing import TYPE_CHECKING
 
+from appswitch.dns.forward import Stats
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
 from appswitch.linux import device
@@ -24,22 +26,18 @@ from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing import balance
 from appswitch.model.routing.resolve import may_deliver
 from appswitch.model.routing.results import Reach
-from appswitch.model.service import UDP, PeerEndpoint, Service, program_of
+from appswitch.model.service import UDP, PeerEndpoint, Service, instance_number, program_of
 from appswitch.model.states import FAILING
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
-from appswitch.relay.conntrack import FlowTable, Hop, Rewrite, free_port
-from appswitch.relay.listener_queries import TCP_QUERY_SIZE, listens
-from appswitch.relay.packets import Packet, Reason, packed
+from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, Owner, free_port
+from appswitch.relay.packets import FourTuple, Reason, packed
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
-from appswitch.relay.program import PacketWriter, RelayProgram
-from appswitch.relay.receiver_queries import QUERY_NUMBER
+from appswitch.relay.program import RelayProgram
+from appswitch.relay.receiver_queries import QUERY_NUMBER, TCP_QUERY_SIZE, listens
 from appswitch.table.codec import service_key
 from appswitch.table.outcomes import Outcomes
-
-if TYPE_CHECKING:
-    from appswitch.dns.forward import Stats
-    from appswitch.table.store import Table
+from appswitch.table.store import Table
 
 #: The owner of the hops for datagrams from other hosts. Their keys begin with the sending relay's epoch.
 REMOTE_OWNER = "@"
@@ -52,60 +50,47 @@ _REASONS = {datagram.NOBODY: Reason.PORT, datagram.DENIED: Reason.POLICY}
 _KINDS = {Reason.PORT: datagram.NOBODY, Reason.HOST: datagram.NOBODY, Reason.POLICY: datagram.DENIED}
 
 
+@dataclass(eq=False)
 class RemoteConversations:
-    """`programs_at` returns the programs with an address. `deliver` sends one a packet, `refuse` an ICMP error."""
-
-    def __init__(
-        self,
-        flows: FlowTable,
-        relays: PeerRelays,
-        table: Table,
-        stats: Stats,
-        outcomes: Outcomes,
-        programs_at: Callable[[bytes], Iterable[RelayProgram]],
-        program_by_id: Callable[[int], RelayProgram | None],
-        deliver: PacketWriter,
-        refuse: Callable[[RelayProgram, Packet, Reason], None],
-        random: Random,
-        affinity: Affinity,
-    ) -> None:
-        self._program_by_id, self._affinity = program_by_id, affinity
-        self._flows, self._relays, self._table, self._stats, self._outcomes = flows, relays, table, stats, outcomes
-        self._programs_at, self._deliver, self._refuse, self._random = programs_at, deliver, refuse, random
-        #: Called with other hosts' answers to this relay's queries (`receiver_queries.py`, `listener_queries.py`).
-        self.on_query_answer: Callable[[Datagram, float], None] = lambda received, now: None
+    _flows: FlowTable
+    relays: PeerRelays
+    _table: Table
+    _stats: Stats
+    _outcomes: Outcomes
+    _programs: Mapping[Owner, RelayProgram]  # this host's, by id
+    _programs_at: Callable[[bytes], Iterable[RelayProgram]]  # those that have an address
+    _random: Random
+    _affinity: Affinity
 
     # ---- Datagrams from programs on this host ----
 
-    def begin(self, program: RelayProgram, packet: Packet, key: bytes, row: Service, reach: Reach, now: float) -> Hop:
-        """Start a conversation with the instance `row` on another host."""
+    def begin(self, program: RelayProgram, sent: FourTuple, row: Service, route: Reach, now: float) -> Hop:
+        """Start a conversation with the instance `row` on another host. `route` has the addresses that it is to see."""
         identity = program.identity
         assert identity is not None
-        endpoints = reach.source, 0, reach.destination, packet.port
+        endpoints = route.source, 0, route.destination, sent.port
         peer = RemotePeer(row.real, row.epoch, datagram.DATA, row.instance, *endpoints, identity.tags, service_key(row))
         peer.version, peer.failing = self._table.version(), row.state in FAILING
         access = self._table.policy.access()
         peer.party = access.party_for(row.host, identity)
-        hop = self.open_flow(program, packet, key, peer, now)
-        hop.flow.allowed = program, access.party(row), packet.port
+        hop = self.open_flow(program, sent, peer, now)
+        hop.flow.parties = FlowParties(program, access.party(row), sent.port)
         return hop
 
-    def open_flow(self, program: RelayProgram, packet: Packet, key: bytes, peer: RemotePeer, now: float) -> Hop:
+    def open_flow(self, program: RelayProgram, sent: FourTuple, peer: RemotePeer, now: float) -> Hop:
         """Create a flow to `peer` with hops in both directions, and choose the source port that the peer sees."""
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
         flow = self._flows.create(program.id, now)
         remote_hops = self._flows.hops(REMOTE_OWNER)
 
         def reply_key(candidate: int) -> bytes:
-            return peer.epoch + _key(peer.destination, peer.port, peer.source, candidate)
+            return peer.epoch + FourTuple(peer.destination, peer.port, peer.source, candidate).key()
 
-        visible_port = free_port(source_port, lambda candidate: reply_key(candidate) in remote_hops, self._random)
+        visible_port = free_port(sent.source_port, lambda candidate: reply_key(candidate) in remote_hops, self._random)
         flow.peer = peer = replace(peer, source_port=visible_port)
         if peer.host and program.identity is not None:
             peer.party = self._table.policy.access().party_for(peer.host, program.identity)
-        hop = self._flows.add_hop(flow, program.id, key, peer)
-        change = Rewrite(packet.destination, port, packet.source, source_port)
-        self._flows.add_hop(flow, REMOTE_OWNER, reply_key(visible_port), program, change, is_reply=True)
+        hop = self._flows.add_hop(flow, program.id, sent.key(), peer)
+        self._flows.add_hop(flow, REMOTE_OWNER, reply_key(visible_port), program, sent.reversed(), any_port=True)
         self._stats.add("conversations")
         return hop
 
@@ -128,29 +113,25 @@ class RemoteConversations:
             peer.version = version
         return True
 
-    def send(self, peer: RemotePeer, payload: bytes, traffic_class: int) -> None:
-        self._relays.send(peer, payload, traffic_class)
-
     def report_error(self, peer: RemotePeer, reason: Reason) -> None:
         """Tell a remote client that the program on this host did not accept its datagram."""
         if peer.kind == datagram.ANSWER:
-            self._relays.send(peer, b"", kind=_KINDS[reason])
+            self.relays.send(peer, b"", kind=_KINDS[reason])
 
     # ---- Datagrams from other hosts ----
 
     def on_datagram(self, received: Datagram, address: tuple[str, int], now: float) -> None:
-        """Handle a verified datagram from another relay: a query, an answer, an error, or data for a program."""
+        """Handle a verified datagram from another relay: a query, an error, or data for a program."""
         if received.kind == datagram.ASK:
             self._answer_query(received, address)
-            return
-        if received.kind == datagram.TELL:
-            self.on_query_answer(received, now)
             return
         key = _key_of(received)
         hop = self._flows.find(REMOTE_OWNER, key, now)
         if received.kind in _REASONS:
-            if hop is not None:
-                self._on_peer_refused(hop, _REASONS[received.kind])
+            if hop is not None:  # the peer refused one of the program's datagrams
+                assert hop.rewrite is not None
+                hop.to.refuse_earlier(hop.rewrite.reversed(), _REASONS[received.kind])
+                self._flows.drop(hop.flow)
             return
         if hop is not None and _has_failed_over(received, hop):
             self._flows.drop(hop.flow)
@@ -163,82 +144,68 @@ class RemoteConversations:
                 return
         elif isinstance(hop.flow.peer, RemotePeer):
             hop.flow.peer.address = address
-        change = hop.change
-        if change is None:
-            self._relays.send(hop.flow.peer, b"", kind=datagram.DENIED)
+        rewrite = hop.rewrite
+        if rewrite is None:  # a cached denial
+            self.relays.send(hop.flow.peer, b"", kind=datagram.DENIED)
             return
         # Like the kernel, fragment a packet that exceeds the device's MTU. Fragments need a complete checksum.
-        must_fragment = len(change.source) == 16 and len(received.payload) > _MAX_UNFRAGMENTED_V6
-        packet = packets.udp(
-            change.source,
-            change.source_port,
-            change.destination,
-            change.port,
-            received.payload,
-            received.traffic_class,
-            with_checksum=must_fragment,
-        )
+        must_fragment = len(rewrite.source) == 16 and len(received.payload) > _MAX_UNFRAGMENTED_V6
+        packet = packets.udp(*rewrite, received.payload, received.traffic_class, with_checksum=must_fragment)
         if packet is None:  # sent over IPv6, which allows longer datagrams, but received over IPv4
             self._stats.add("udp_too_long")
             return
         self._stats.add("datagrams")
         if must_fragment:
             for fragment in packets.split_in_two(packet, self._random.getrandbits(32)):
-                self._deliver(hop.to, fragment)
+                hop.to.write(fragment)
         else:
-            self._deliver(hop.to, packet, packets.deferred_checksum(packet))
+            hop.to.write(packet, packets.deferred_checksum(packet))
 
     def _accept_client(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
-        """Start a remote client's conversation. Return None without a receiver; if denied, a hop without `change`."""
+        """Start a remote client's conversation. Return None without a receiver; if denied, a hop without `rewrite`."""
         client = _reply_peer(received, address, datagram.ANSWER)
-        program, reason = self._find_server(received)
+        program = self._find_server(received)
         owner = REMOTE_OWNER + received.sender.hex()
-        if program is None:
-            if reason is Reason.POLICY:  # cache the denial, so that it is not recorded for each datagram
-                flow = self._flows.create(owner, now, DENIAL_TTL, _MAX_FLOWS_PER_HOST)
-                flow.peer = client
-                return self._flows.add_hop(flow, REMOTE_OWNER, key, None)
-            self._relays.send(client, b"", kind=_KINDS[reason])
+        if program is Reason.POLICY:  # cache the denial, so that it is not recorded for each datagram
+            flow = self._flows.create(owner, now, DENIAL_TTL, _MAX_FLOWS_PER_HOST)
+            flow.peer = client
+            return self._flows.add_hop(flow, REMOTE_OWNER, key, None)
+        if isinstance(program, Reason):
+            self.relays.send(client, b"", kind=datagram.NOBODY)
             return None
-        source, local_address = packed(received.source), program.local(received.destination)
-        program_hops = self._flows.hops(program.id)
+        source, local_address = packed(received.source), program.local_address(received.destination)
+        program_hops, reply_sources = self._flows.hops(program.id), program.reply_sources(local_address)
 
         def reply_keys(candidate: int) -> list[bytes]:
-            return [
-                reply_source + source + struct.pack("!HH", received.port, candidate)
-                for reply_source in program.reply_sources(local_address)
-            ]
+            return [FourTuple(each, received.port, source, candidate).key() for each in reply_sources]
 
-        def is_taken(reply_key: bytes) -> bool:
+        def is_in_use(reply_key: bytes) -> bool:
             hop = program_hops.get(reply_key)
             if hop is None or (isinstance(hop.to, RemotePeer) and _is_earlier_epoch(hop.to, client)):
                 return False
             # After a restart, a reply sent before the client's next datagram was mistaken for a new conversation.
             return isinstance(hop.to, RelayProgram) or not self._affinity.replied_before(program, reply_key)
 
-        visible_port = free_port(
-            received.source_port, lambda candidate: any(map(is_taken, reply_keys(candidate))), self._random
-        )
+        visible_port = free_port(received.source_port, lambda port: any(map(is_in_use, reply_keys(port))), self._random)
         main_key = reply_keys(visible_port)[0]
         client.provisional = self._affinity.pinned(program, main_key) is not None
         if client.provisional and main_key in program_hops:
             self._affinity.release(program_hops[main_key].flow)
         flow = self._flows.create(owner, now, limit=_MAX_FLOWS_PER_HOST)
-        flow.peer, flow.allowed = client, (_sender(received), program, received.port)
-        hop = self._flows.add_hop(
-            flow, REMOTE_OWNER, key, program, Rewrite(source, visible_port, local_address, received.port)
-        )
+        flow.peer, flow.parties = client, FlowParties(_sender(received), program, received.port)
+        delivered = FourTuple(source, visible_port, local_address, received.port)
+        hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, delivered)
         for reply_key in reply_keys(visible_port):
-            self._flows.add_hop(flow, program.id, reply_key, client, is_reply=not client.provisional)
+            self._flows.add_hop(flow, program.id, reply_key, client, any_port=not client.provisional)
         self._affinity.pin_replies(flow, program, main_key)
         return hop
 
     def _accept_new_port(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
         """Start a flow for a peer that replies from a new port. Return None if no program here talks to that peer."""
         reply_hop = self._find_reply_hop(received)
-        if reply_hop is None or reply_hop.change is None:
+        if reply_hop is None or reply_hop.rewrite is None:
             return None
-        program, change = reply_hop.to, reply_hop.change
+        program, rewrite = reply_hop.to, reply_hop.rewrite
         original: RemotePeer = reply_hop.flow.peer
         row = self._table.service(original.row) if original.row else None
         host = original.host if row is None else row.host
@@ -246,14 +213,12 @@ class RemoteConversations:
         program_hops = self._flows.hops(program.id)
 
         def reply_key(candidate: int) -> bytes:
-            return change.destination + change.source + struct.pack("!HH", change.port, candidate)
+            return rewrite._replace(source_port=candidate).reversed().key()
 
-        visible_port = free_port(
-            received.source_port, lambda candidate: reply_key(candidate) in program_hops, self._random
-        )
+        visible_port = free_port(received.source_port, lambda port: reply_key(port) in program_hops, self._random)
         flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
-        flow.peer, flow.allowed = peer, reply_hop.flow.allowed
-        hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, change._replace(source_port=visible_port))
+        flow.peer, flow.parties = peer, reply_hop.flow.parties
+        hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, rewrite._replace(source_port=visible_port))
         self._flows.add_hop(flow, program.id, reply_key(visible_port), peer)
         return hop
 
@@ -264,41 +229,37 @@ class RemoteConversations:
         if reply_hop is None or received.kind == datagram.ANSWER:
             return reply_hop
         access = self._table.policy.access()
-        original: RemotePeer = reply_hop.flow.peer
-        return (
-            reply_hop
-            if access.verdict(access.party(reply_hop.to.identity), _sender(received), original.port, UDP).allowed
-            else None
-        )
+        verdict = access.verdict(access.party(reply_hop.to.identity), _sender(received), reply_hop.flow.peer.port, UDP)
+        return reply_hop if verdict.allowed else None
 
-    def _find_server(self, received: Datagram) -> tuple[RelayProgram | None, Reason]:
-        """Return the program that receives a client's datagram, or None and the reason why none does."""
-        program = self._program_by_id(program_of(received.instance))
+    def _find_server(self, received: Datagram) -> RelayProgram | Reason:
+        """Return the program that receives a client's datagram, or the reason why none does."""
+        program = self._programs.get(program_of(received.instance))
         # A gateway may use the IPv4 address of a program with an IPv6 virtual IP; `_check_receiver` verifies that.
         if program is None or not (_is_from_outside(received) or program in self._programs_at(received.destination)):
-            return None, Reason.PORT
+            return Reason.PORT
         refused = self._check_receiver(program, received)
         if refused is None:
-            return program, Reason.PORT
+            return program
         reason, rule = refused
         if reason is Reason.HOST:
             self._stats.add("udp_misdirected")
         elif reason is Reason.POLICY:
             self._record_denial(program, received, rule)
-        return None, reason
+        return reason
 
     def _check_receiver(self, program: RelayProgram, received: Datagram) -> tuple[Reason, str] | None:
         """Return None if the program may receive it, or else the reason (HOST: misaddressed) and the denying rule."""
         if program.identity is None:
             return Reason.HOST, ""
-        row = program.row(received.port, received.destination)
+        row = program.service_row(received.port, received.destination)
         if any(map(is_loopback, (received.source, received.destination))):
             return Reason.HOST, ""  # loopback addresses never leave their host
         if is_v4(received.source) != is_v4(received.destination):
             return Reason.HOST, ""
         if not may_deliver(row, received.source, received.destination, received.port, received.party):
             return Reason.HOST, ""
-        local_address = program.local(received.destination)
+        local_address = program.local_address(received.destination)
         if not program.has_socket_for(packed(received.source), received.source_port, local_address, received.port):
             return Reason.PORT, ""
         access = self._table.policy.access()
@@ -316,54 +277,35 @@ class RemoteConversations:
         asker = _reply_peer(received, address, datagram.TELL)
         if len(received.payload) == TCP_QUERY_SIZE:
             has_listener = listens(self._table, received.destination, received.port)
-            self._relays.send(asker, received.payload + bytes([datagram.DATA if has_listener else datagram.NOBODY]))
+            self.relays.send(asker, received.payload + bytes([datagram.DATA if has_listener else datagram.NOBODY]))
             return
         if len(received.payload) != QUERY_NUMBER.size:
             return
-        results = [
-            (each, self._check_receiver(each, received))
-            for each in islice(self._programs_at(received.destination), MAX_CANDIDATES)
-        ]
-        receivers = [
-            program.row(received.port, received.destination) for program, refused in results if refused is None
-        ]
+        receivers, denials = [], []
+        for program in islice(self._programs_at(received.destination), MAX_CANDIDATES):
+            match self._check_receiver(program, received):
+                case None:
+                    receivers.append(program.service_row(received.port, received.destination))
+                case (Reason.POLICY, rule):
+                    denials.append((program, rule))
         # The lookup removes programs that lost a conflict over the address (`table.claims`).
-        rows = self._table.lookup(vip_behind(received.destination), received.port, UDP, more=receivers)[0]
+        rows, _ = self._table.lookup(vip_behind(received.destination), received.port, UDP, more=receivers)
         receivers = balance.usable([row for row in rows if not row.remote and not row.cookie])
-        denied = [(each, refused[1]) for each, refused in results if refused and refused[0] is Reason.POLICY]
         verdict = datagram.NOBODY
         if (reply_hop := self._find_reply_hop(received)) is not None:
-            verdict, asker.instance = datagram.DATA, reply_hop.to.row(0, received.destination).instance
+            verdict, asker.instance = datagram.DATA, instance_number(reply_hop.to.id)
         elif receivers:
             verdict, asker.instance = datagram.DATA, self._random.choice(receivers).instance
-        elif denied:
-            verdict = datagram.DENIED
-            self._record_denial(denied[0][0], received, denied[0][1])
-        self._relays.send(asker, received.payload + bytes([verdict]))
-
-    def _on_peer_refused(self, hop: Hop, reason: Reason) -> None:
-        """Send the program an ICMP error because the peer refused its datagram, and drop the conversation."""
-        reverse = hop.change
-        assert reverse is not None
-        sent = packets.udp(reverse.destination, reverse.port, reverse.source, reverse.source_port, b"")
-        packet = packets.parse(sent) if sent is not None else None
-        if packet is not None:
-            self._refuse(hop.to, packet, reason)
-        self._flows.drop(hop.flow)
+        elif denials:
+            verdict, (program, rule) = datagram.DENIED, denials[0]
+            self._record_denial(program, received, rule)
+        self.relays.send(asker, received.payload + bytes([verdict]))
 
 
 def _reply_peer(received: Datagram, address: tuple[str, int], kind: int) -> RemotePeer:
-    return RemotePeer(
-        address,
-        received.sender,
-        kind,
-        0,
-        received.destination,
-        received.port,
-        received.source,
-        received.source_port,
-        (),
-    )
+    """Return the peer by which datagrams of `kind` go back to the sender."""
+    endpoints = received.destination, received.port, received.source, received.source_port
+    return RemotePeer(address, received.sender, kind, 0, *endpoints, ())
 
 
 def _sender(received: Datagram) -> Party:
@@ -378,11 +320,8 @@ def _is_from_outside(received: Datagram) -> bool:
 def _key_of(received: Datagram) -> bytes:
     """Return the datagram's hop key. It keeps an outside client apart from a program with the same address."""
     origin = b"outside" if _is_from_outside(received) else b""
-    return received.sender + origin + _key(received.source, received.source_port, received.destination, received.port)
-
-
-def _key(source: bytes, source_port: int, destination: bytes, port: int) -> bytes:
-    return source + destination + struct.pack("!HH", source_port, port)
+    ports = struct.pack("!HH", received.source_port, received.port)
+    return received.sender + origin + received.source + received.destination + ports
 
 
 def _has_failed_over(received: Datagram, hop: Hop) -> bool:

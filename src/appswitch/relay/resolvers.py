@@ -5,21 +5,21 @@ A container's queries are sent from the network of its engine (Docker, Podman), 
 
 from __future__ import annotations
 
-from collections.abc import Callable
 from dataclasses import replace
 from functools import partial
 
 from appswitch.dns import message as dns
 from appswitch.dns import resolv_conf
-from appswitch.dns.cache import Cache
 from appswitch.dns.forward import Forwarder, OnAnswer, OnResponse, Stats, UpstreamAttempt, open_socket
 from appswitch.dns.inquiries import Send
+from appswitch.dns.upstream import Cache
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import DOCKER_BRIDGE, DOCKER_DNS
 from appswitch.model.routing.results import Deny
 from appswitch.model.service import TCP, UDP
 from appswitch.relay.egress_gateways import DatagramGateways
+from appswitch.relay.neighbours import Neighbours
 from appswitch.relay.program import RelayProgram
 
 DNS_PORT = 53
@@ -32,15 +32,15 @@ class Resolvers:
         stats: Stats,
         host_forwarder: Forwarder,
         gateways: DatagramGateways | None,
-        route: Callable[[RelayProgram, bytes, int, int], bytes | Deny | None] | None = None,
+        neighbours: Neighbours,
     ) -> None:
-        """`gateways` resolves for the programs that use egress gateways. `route` is `Neighbours.route`."""
-        self._gateways, self._route = gateways, route
+        """`gateways` resolves for the programs that use egress gateways. `neighbours` applies policy to a server."""
+        self._gateways, self._neighbours = gateways, neighbours
         if gateways is not None:
             self._gateway_forwarder = Forwarder(loop, stats, host=lambda: gateways.resolvers, attempt=gateways.ask)
         self._loop, self._stats, self._host_forwarder = loop, stats, host_forwarder
         self._container_forwarders: dict[int, tuple[list[str], Forwarder]] = {}
-        #: The forwarders that may have queries in flight.
+        #: The forwarders that may have queries in flight. A forwarder's length is their number.
         self._busy: set[Forwarder] = set()
 
     def submit(
@@ -50,7 +50,7 @@ class Resolvers:
         program: RelayProgram | None,
         over_tcp: bool,
         deliver: OnAnswer,
-        server: bytes | None = None,
+        server: bytes | None,
     ) -> None:
         """Forward a program's query, like `Forwarder.submit`. `server` is the address that the program queried."""
         chosen = self._chosen_server(program, server, over_tcp)
@@ -80,7 +80,7 @@ class Resolvers:
         self, query: bytes, program_id: int, over_tcp: bool, deliver: OnAnswer, answer: bytes
     ) -> None:
         """Deliver the engine's answer, or ask the gateways if it is an error: only they may know outside names."""
-        if answer[3] & 15 == dns.NOERROR:
+        if dns.rcode(answer) == dns.NOERROR:
             deliver(answer)
         else:
             self._submit(self._gateway_forwarder, query, program_id, over_tcp, deliver)
@@ -91,7 +91,7 @@ class Resolvers:
             return None
         if unpack(server) in program.container.resolvers:
             return server
-        route = self._route(program, server, DNS_PORT, TCP if over_tcp else UDP) if self._route else None
+        route = self._neighbours.route(program, server, DNS_PORT, TCP if over_tcp else UDP)
         # As for any other program, a denied outside server is replaced by the default ones.
         return None if isinstance(route, Deny) and route.outside else route
 

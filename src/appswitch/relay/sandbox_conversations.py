@@ -6,25 +6,21 @@ device to device; all others cross the engine's network. A sandbox is the engine
 
 from __future__ import annotations
 
-import select
-import struct
 from collections.abc import Callable
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 
-from appswitch.linux.event_loop import EventLoop
 from appswitch.model.containers import sandbox
 from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import UDP
 from appswitch.relay import packets
-from appswitch.relay.conntrack import FlowTable, Hop
+from appswitch.relay.conntrack import FlowParties, FlowTable, Hop
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.packets import Packet
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recording import ConversationRecorder
 from appswitch.relay.remote_conversations import MAX_CANDIDATES
-from appswitch.table import sandboxes
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
@@ -33,44 +29,32 @@ from appswitch.table.store import Table
 _REROUTE_AFTER = 1.0
 
 
+@dataclass(eq=False)
 class SandboxConversations:
-    """Adds such conversations to the shared table `flows`. `execute` carries out decisions that reach no instance."""
+    """Adds such conversations (flows) to the connection tracking table, in which a hop is one direction of a flow."""
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        table: Table,
-        flows: FlowTable,
-        local: LocalConversations,
-        loopback: Loopback,
-        routes: Routes,
-        outcomes: Outcomes,
-        recording: ConversationRecorder,
-        execute: Callable[[RelayProgram, Packet, bytes, GoOutside | Deny | Refuse, float], Hop | None],
-    ) -> None:
-        self._loop, self._table, self._flows, self._local, self._loopback = loop, table, flows, local, loopback
-        self._routes, self._outcomes, self._recording, self._execute = routes, outcomes, recording, execute
-        self._members: dict[int, list[RelayProgram]] = {}
-        self._watcher = table.records.watch(sandboxes.KIND)
-        loop.watch(self._watcher.fd, select.EPOLLIN, self._on_change)
-
-    def close(self) -> None:
-        self._loop.forget(self._watcher.fd)
-        self._watcher.close()
+    _table: Table
+    _flows: FlowTable
+    _local: LocalConversations
+    _loopback: Loopback
+    _routes: Routes
+    _outcomes: Outcomes
+    _recorder: ConversationRecorder
+    _leave_or_refuse: Callable[[RelayProgram, Packet, GoOutside | Deny | Refuse, float], Hop | None]
+    _members: dict[int, list[RelayProgram]] = field(default_factory=dict)  # the programs in each sandbox
 
     def attach(self, program: RelayProgram) -> None:
-        if program.sandbox:
-            self._members.setdefault(program.sandbox, []).append(program)
-            self._update(program.sandbox)
+        if program.sandbox_id:
+            self._members.setdefault(program.sandbox_id, []).append(program)
+            self._update(program.sandbox_id)
 
     def detach(self, program: RelayProgram) -> None:
-        if program in (members := self._members.get(program.sandbox, [])):
+        if program in (members := self._members.get(program.sandbox_id, [])):
             members.remove(program)
             if not members:
-                del self._members[program.sandbox]
+                del self._members[program.sandbox_id]
 
-    def _on_change(self, _events: int) -> None:
-        self._watcher.clear()
+    def update_all(self) -> None:
         for sandbox_id in self._members:
             self._update(sandbox_id)
 
@@ -80,45 +64,48 @@ class SandboxConversations:
         for program in self._members[sandbox_id]:
             if record is not None and record.attachments != program.attachments:
                 program.set_attachments(record.attachments)
-                for flow in {hop.flow for hop in self._flows.hops(program.id).values() if hop.flow.routed}:
-                    self._flows.drop(flow)
+                for flow in self._flows.flows_of(program.id):
+                    if flow.at_engine_address:
+                        self._flows.drop(flow)
 
-    def begin(self, program: RelayProgram, packet: Packet, key: bytes, lookup: Lookup, now: float) -> Hop | None:
-        """Start a conversation with `lookup.target`. On failure, notify the program and return None."""
-        identity, address = program.caller.identity, lookup.address
-        own_sandbox, target = lookup.caller_sandbox, lookup.target
+    def begin(self, program: RelayProgram, packet: Packet, lookup: Lookup, now: float) -> Hop | None:
+        """Start a conversation with the sandbox `lookup.target`. On failure, notify the program and return None."""
+        identity, address, target, sent = program.caller.identity, lookup.address, lookup.target, packet.four_tuple
         assert target is not None
-        source_port, port = struct.unpack_from("!HH", packet.raw, packet.l4_offset)
-        source = None if target.host else sandbox.direct_source(identity, own_sandbox, target, address)
+        # The sender's address on a network that it shares with the target on this host, if there is one.
+        source = None if target.host else sandbox.direct_source(identity, lookup.caller_sandbox, target, address)
         members = [] if source is None else self._members.get(target.id, [])[:MAX_CANDIDATES]
-        real_port = None  # the port that the receiver has bound, if it is in the sender's own sandbox
-        receivers: dict[int, tuple[RelayProgram, bytes]] = {}
+        bound_port = None  # the receiver's port, if it is in the sender's own sandbox
+        receivers: dict[int, tuple[RelayProgram, bytes]] = {}  # by id: a program, and the address of its socket
         if program in members and self._loopback.is_own(program, identity.vip):
-            rows, real_port = self._loopback.receivers(program, address, source_port, port, members)
-            receivers = {member.id: (member, packet.destination) for member in members}
+            rows, bound_port = self._loopback.receivers(program, address, sent.source_port, sent.port, members)
+            receivers = {member.id: (member, sent.destination) for member in members}
         else:
             for member in members:
                 assert source is not None
-                if local_address := member.receives_at(packets.packed(source), source_port, packet.destination, port):
+                if local_address := member.receiving_address(*sent._replace(source=packets.packed(source))):
                     receivers[member.id] = member, local_address
-            member_rows = [member.row(port, address) for member, _ in receivers.values()]
-            all_rows = self._table.lookup(target.vip, port, UDP, client=identity, more=member_rows)[0]
-            rows = [row for row in all_rows if not (row.cookie or row.remote)]
+            member_rows = [member.service_row(sent.port, address) for member, _ in receivers.values()]
+            all_rows, _ = self._table.lookup(target.vip, sent.port, UDP, client=identity, more=member_rows)
+            rows = [row for row in all_rows if not (row.cookie or row.remote)]  # only those of `member_rows`
         decision = self._routes.decide(program.caller, lookup._replace(rows=rows))
-        self._outcomes.audit_decision(decision, program.id, (address, port))
+        self._outcomes.audit_decision(decision, program.id, (address, sent.port))
         hop: Hop | None
-        if isinstance(decision, Reach):
+        if isinstance(decision, Reach):  # a program of this host receives it
             row = decision.instances[0]
             server, local_address = receivers[row.program]
-            reach = replace(decision, destination=packets.table_form(local_address))
-            hop = self._local.begin(program, packet, key, server, reach, now, real_port)
-            self._recording.reached(program, decision, row)
+            route = replace(decision, destination=packets.table_form(local_address))
+            if bound_port is None:
+                hop = self._local.begin(program, sent, server, route, now)
+            else:
+                hop = self._local.begin_at_own_address(program, sent, server, bound_port, route, now)
+            self._recorder.reached(program, decision, row)
         else:
-            hop = self._execute(program, packet, key, decision, now)
+            hop = self._leave_or_refuse(program, packet, decision, now)
             if hop is None or not isinstance(decision, GoOutside):
                 return hop
-            hop.flow.allowed = program, target, port
+            hop.flow.parties = FlowParties(program, target, sent.port)
             if source is not None:
                 hop.flow.expires_at = now + _REROUTE_AFTER
-        hop.flow.routed = True  # marks a conversation at an engine address
+        hop.flow.at_engine_address = True
         return hop

@@ -26,12 +26,12 @@ def serve_dns(sock):
     """Knows `shop.example` alone."""
     while (received := sock.recvfrom(512))[0]:
         query, client = received
-        labels, kind = dns.question(query)
+        labels, kind, _, end = dns.question(query)
         known = labels == (b"shop", b"example")
         answers = [dns.record(dns.pointer(12), dns.A, 60, bytes([192, 0, 2, 7]))] * (known and kind == dns.A)
         flags = dns.QR | dns.RA | dns.RD | (0 if known else dns.NXDOMAIN)
         head = dns.HEADER.pack(int.from_bytes(query[:2]), flags, 1, len(answers), 0, 0)
-        sock.sendto(b"".join([head, query[12 : dns.question_end(query)], *answers]), client)
+        sock.sendto(b"".join([head, query[12:end], *answers]), client)
 
 
 @pytest.fixture

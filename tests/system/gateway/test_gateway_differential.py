@@ -7,7 +7,7 @@ from random import Random
 
 import pytest
 
-from appswitch.gateway import linger
+from appswitch.gateway import splice
 from appswitch.linux import tcp_queues
 from appswitch.peer.tcp import reset
 from system.gateway.bench import bench
@@ -137,5 +137,5 @@ def compare_streams(bench, seed):
 
 @pytest.mark.parametrize("seeds", [range(15), pytest.param(range(15, 150), marks=pytest.mark.slow)], ids=str)
 def test_streams_keep_the_same_guarantees_when_buffers_are_full(bench, monkeypatch, seeds):
-    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 1000)
+    monkeypatch.setattr(splice, "LINGER_TIMEOUT", 1000)
     each_seed(bench, seeds, compare_streams)

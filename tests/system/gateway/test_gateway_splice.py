@@ -8,7 +8,7 @@ from contextlib import suppress
 
 import pytest
 
-from appswitch.gateway import linger, splice
+from appswitch.gateway import splice
 from appswitch.linux import tcp_queues
 from appswitch.peer import tcp
 from appswitch.peer.tcp import reset
@@ -71,7 +71,7 @@ def send_more_than_the_reader_takes(bench, sender):
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [1, 50_000], ids=["delivered", "pending"])
 def test_a_stalled_download_outlasts_the_servers_socket(bench, monkeypatch, size):
-    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 0)
+    monkeypatch.setattr(splice, "LINGER_TIMEOUT", 0)
     monkeypatch.setattr(splice, "HALF_CLOSED_KEEPALIVE_IDLE", 1)
     client, server = bench.pair(receive_buffer=2048)
     inner = bench.inner[1]
@@ -92,7 +92,7 @@ def test_a_stalled_download_outlasts_the_servers_socket(bench, monkeypatch, size
 
 
 def test_data_sent_before_a_reset_reaches_a_slow_reader(bench, monkeypatch):
-    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 1000)
+    monkeypatch.setattr(splice, "LINGER_TIMEOUT", 1000)
     client, server = bench.pair(receive_buffer=2048)
     data = send_more_than_the_reader_takes(bench, server)
     reset(server)
@@ -101,7 +101,7 @@ def test_data_sent_before_a_reset_reaches_a_slow_reader(bench, monkeypatch):
 
 @pytest.mark.parametrize("half_close", [False, True], ids=["cut", "whole, but the reader writes"])
 def test_a_reset_frees_a_pair_whose_reader_takes_nothing(bench, monkeypatch, half_close):
-    monkeypatch.setattr(linger, "LINGER_TIMEOUT", 0.01)
+    monkeypatch.setattr(splice, "LINGER_TIMEOUT", 0.01)
     client, server = bench.pair(receive_buffer=2048)
     send_more_than_the_reader_takes(bench, server)
     if half_close:

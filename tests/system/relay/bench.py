@@ -43,12 +43,12 @@ class Bench:
         self.relay = Relay(
             self.theirs,
             NoNames(),
+            self.table,
             domain="appswitch",
             virtual_range="100.64.0.0/10",
             run_dir=str(directory),
             upstreams=["127.0.0.1:9"],
             stats=self.stats,
-            table=self.table,
         )
         self.numbers = itertools.count(1)
 

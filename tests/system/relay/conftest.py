@@ -156,8 +156,11 @@ class Relay:
         self.host_file = directory / "host.conf"
         self.host_file.write_text("search example.com\n")
         self.control, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        for name in ("table", "state"):
+            (directory / name).mkdir()
         config = {
             "names": NAMES,
+            "table": str(directory / "table"),
             "run_dir": str(directory),
             "upstreams": upstreams,
             "counters": str(self._counters),
@@ -167,7 +170,7 @@ class Relay:
         with self._log.open("w") as log:
             self.process = subprocess.Popen(command, pass_fds=[theirs.fileno()], stderr=log)
         theirs.close()
-        until(lambda: (directory / "dns.sock").exists())  # the last step of its start
+        until(lambda: (directory / "udp.sock").exists())  # the last socket of its start
 
     def attach(self, inhabitant: Inhabitant) -> None:
         fd, *dns = inhabitant.fds

@@ -1,6 +1,6 @@
 """Run as a process: the relay over a directory that is a dict.
 
-Arguments: the number of the control socket, and {"names", "run_dir", "upstreams", "counters", "host_file"} in JSON.
+Arguments: the number of the control socket, and its settings in JSON.
 """
 
 import json
@@ -8,7 +8,8 @@ import logging
 import socket
 import sys
 
-from appswitch.relay.relay import run
+from appswitch.relay.relay import Relay
+from appswitch.table import store
 from appswitch.table.counters import Counters
 
 
@@ -32,17 +33,19 @@ class Names:
 
 def main() -> None:
     config = json.loads(sys.argv[2])
+    store.make(config["table"])
     logging.basicConfig(level=logging.INFO, format="%(name)s %(levelname)s %(message)s")
-    run(
+    Relay(
         socket.socket(fileno=int(sys.argv[1])),
-        lambda: (Names(config["names"]), None),
+        Names(config["names"]),
+        store.Table(config["table"]),
         domain="appswitch",
         virtual_range="100.64.0.0/10",
         run_dir=config["run_dir"],
         upstreams=config["upstreams"],
         stats=Counters(config["counters"]),
         host_file=config["host_file"],
-    )
+    ).run()
 
 
 main()

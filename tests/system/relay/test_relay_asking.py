@@ -63,8 +63,8 @@ class Cluster:
         self.outcome.append((reason, len(question.packets)))
 
     def ask(self, program: RelayProgram, port: int = 1000, now: float = 0.0) -> bool:
-        packet, key = sent(port)
-        return self.asking.begin(program, packet, key, pack(SERVER), pack(CLIENT), pack(SERVER), (port, 2000), now)
+        packet, _ = sent(port)
+        return self.asking.begin(program, packet, pack(SERVER), pack(SERVER), now)
 
     def tell(self, host: str, number: int, verdict: int, instance: int = 0) -> None:
         payload = struct.pack("!QB", number, verdict)

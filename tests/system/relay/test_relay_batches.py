@@ -10,7 +10,7 @@ import pytest
 from appswitch.linux import vnet
 from appswitch.linux.vnet import FINISHED, MAX_SEGMENTS, Unfinished
 from appswitch.relay import batches, fast_path, packets
-from appswitch.relay.conntrack import Rewrite
+from appswitch.relay.packets import FourTuple
 from appswitch.relay.readdress import rewrite
 from system.relay.bench import A, B, Bench, datagram
 from system.relay.wire import CLIENT, SERVER
@@ -94,7 +94,7 @@ def test_headers_are_read_as_they_are_written(link: int) -> None:
 def test_a_packet_with_a_pending_checksum_is_readdressed() -> None:
     packet = packets.parse(made(6, bytes(30)), Unfinished(40, 10))
     assert packet is not None
-    changed = rewrite(packet, Rewrite(bytes(15) + b"\7", 7, bytes(15) + b"\x08", 8))
+    changed = rewrite(packet, FourTuple(bytes(15) + b"\7", 7, bytes(15) + b"\x08", 8))
     assert struct.unpack_from("!HHHH", changed, 40) == (7, 8, 38, words(pseudo(changed, 40)))
 
 
@@ -227,7 +227,7 @@ def test_detaching_a_program_removes_its_fast_path(bench: Bench) -> None:
     begun(bench)
     flows = bench.relay._datagrams
     assert flows is not None
-    assert isinstance(flows.fast_path(bench.relay._programs[1]), fast_path.FastPath)
+    assert isinstance(flows.fast_paths[1], fast_path.FastPath)
     program = bench.relay._programs[1]
     bench.relay._detach(program)
-    assert flows.fast_path(program) is None
+    assert program.id not in flows.fast_paths

@@ -55,7 +55,7 @@ def test_an_answer_from_another_port_matches_only_the_asking_client() -> None:
     table, _ = flows()
     flow = table.create("client", 0.0)
     table.add_hop(flow, "client", b"toward" + bytes([0, 9, 0, 69]), "server")
-    asked = table.add_hop(flow, "server", b"back" + bytes([0, 69, 0, 9]), "client", is_reply=True)
+    asked = table.add_hop(flow, "server", b"back" + bytes([0, 69, 0, 9]), "client", any_port=True)
     assert table.find_any_port("server", b"back" + bytes([1, 1, 0, 9])) is asked
     assert table.find_any_port("server", b"back" + bytes([1, 1, 0, 8])) is None
     assert table.find_any_port("client", b"toward" + bytes([0, 8, 0, 69])) is None

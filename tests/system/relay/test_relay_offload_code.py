@@ -17,7 +17,7 @@ from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.relay import packets
 from appswitch.relay.offload import bytecode
 from appswitch.relay.offload.hub import Hub, Veth
-from appswitch.relay.offload.shortcuts import map_key
+from appswitch.relay.offload.plan import map_key
 from support.needs import kernel_has_tcx
 from support.program import DEADLINE
 

@@ -36,7 +36,7 @@ class Bench:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
-        program: Any = SimpleNamespace(sandbox=0, outer_network=nullcontext, id=1, identity=SimpleNamespace(uid=uid))
+        program: Any = SimpleNamespace(sandbox_id=0, outer_network=nullcontext, id=1, identity=SimpleNamespace(uid=uid))
         return self.outlets.get(program, SOURCE, port)
 
     def ports(self) -> set[int]:

@@ -7,8 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.relay import packets
-from appswitch.relay.conntrack import Rewrite
-from appswitch.relay.packets import Reason
+from appswitch.relay.packets import FourTuple, Reason
 from appswitch.relay.readdress import parse_icmp_error, rewrite
 
 ports = st.integers(1, 65535)
@@ -27,7 +26,7 @@ def test_a_readdressed_packet_equals_a_newly_built_one(
     assert sent is not None
     wanted = packets.udp(other, c, another, d, payload)
     assert wanted is not None
-    found = rewrite(sent, Rewrite(other, c, another, d))
+    found = rewrite(sent, FourTuple(other, c, another, d))
     # 0 and 0xFFFF are one sum (RFC 1071); packets with a sum of zero have none.
     at = sent.l4_offset + 6
     sums = [struct.unpack_from("!H", each, at)[0] % 65535 for each in (found, wanted)]
@@ -41,7 +40,7 @@ def test_without_a_checksum_it_stays_without_one() -> None:
     raw[26:28] = b"\0\0"
     packet = packets.parse(bytes(raw))
     assert packet is not None
-    assert rewrite(packet, Rewrite(b"\x0a\0\0\3", 1, b"\x0a\0\0\4", 2))[26:28] == b"\0\0"
+    assert rewrite(packet, FourTuple(b"\x0a\0\0\3", 1, b"\x0a\0\0\4", 2))[26:28] == b"\0\0"
 
 
 @pytest.mark.parametrize("reason", list(Reason))
@@ -54,7 +53,7 @@ def test_an_icmp_error_is_parsed(size: int, reason: Reason) -> None:
     assert error is not None
     found = parse_icmp_error(error)
     assert found is not None
-    assert (found.source, found.source_port, found.destination, found.port) == (source, 1000, destination, 2000)
+    assert found.quoted == (source, 1000, destination, 2000)
     assert found.payload == b"payload"
     # NOBODY has no code of its own: it is told by those of the others.
     as_heard = {Reason.HOST: Reason.POLICY if size == 4 else Reason.PORT}

@@ -35,11 +35,11 @@ class Standing:
     """For a program; they are told apart by what they are."""
 
     def __init__(self, name: str, route: socket.socket) -> None:
-        self.name, self.route = name, route
+        self.name, self.rule_socket = name, route
         self.identity, self.diag, self.id = SimpleNamespace(vip=VIP), object(), name
-        self.sandbox, self.engine_addresses, self.engine_first = 0, (), False
+        self.sandbox_id, self.engine_addresses, self.engine_first = 0, (), False
 
-    def shares(self, other: object, destination: bytes) -> bool:
+    def shares_address(self, other: object, destination: bytes) -> bool:
         return True
 
 
@@ -250,7 +250,7 @@ def test_clearing_endless_rules_gives_up(sockets: ExitStack, monkeypatch: pytest
         return [0] * len(messages)
 
     monkeypatch.setattr(rules.Rules, "_request", ask)
-    rules.Rules(cast(Any, program(sockets, "")).route, used=True)
+    rules.Rules(cast(Any, program(sockets, "")).rule_socket, used=True)
     assert 100 < len(asked) < 10_000
 
 
@@ -261,7 +261,7 @@ def test_a_programs_ports_are_rescanned_when_a_second_one_attaches(
     monkeypatch.setattr(BoundPorts, "_scan", lambda self, program, *_: read.append(program))
     shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
-    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing)
+    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing, nothing, lambda *_: None)
     programs = [program(sockets, str(number)) for number in range(3)]
     for each in programs:
         shared.attach(each)
@@ -292,7 +292,7 @@ def test_an_announced_bind_without_a_result_is_checked_later(
 ) -> None:
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
     shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
-    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing)
+    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing, nothing, lambda *_: None)
     one, two = (program(sockets, str(number)) for number in range(2))
     connected = [UdpSocket(port, bytes(4), port, False, True) for port in (40000, 40001)]
     cast(Any, one).diag, cast(Any, two).diag = Diag(*connected), Diag()

@@ -2,7 +2,7 @@
 
 from appswitch.relay.conntrack import FlowTable, UdpFlow
 from appswitch.relay.offload.bytecode import KEY
-from appswitch.relay.offload.shortcuts import MapEntry, Shortcuts, map_key
+from appswitch.relay.offload.plan import MapEntry, OffloadPlan, map_key
 
 A, B = bytes(range(12)), bytes(range(12, 24))
 
@@ -13,7 +13,7 @@ def conversation(one: str = "1", other: str = "2", key: bytes = A, back: bytes =
     return flow
 
 
-def open_both(plan: Shortcuts) -> UdpFlow:
+def open_both(plan: OffloadPlan) -> UdpFlow:
     flow = conversation()
     assert plan.request(flow) == ["1", "2"]
     plan.set_veth("1", 11)
@@ -22,7 +22,7 @@ def open_both(plan: Shortcuts) -> UdpFlow:
 
 
 def test_each_direction_waits_for_both_veths_and_for_its_sender() -> None:
-    plan, flow = Shortcuts(), conversation()
+    plan, flow = OffloadPlan(), conversation()
     assert plan.request(flow) == ["1", "2"]
     assert plan.request(conversation(key=b"C" * 12, back=b"D" * 12)) == [], "they are being made"
     plan.set_veth("1", 11)
@@ -43,14 +43,14 @@ def test_each_direction_waits_for_both_veths_and_for_its_sender() -> None:
 
 
 def test_a_flow_that_ends_early_never_enters_the_map() -> None:
-    plan = Shortcuts()
+    plan = OffloadPlan()
     flow = open_both(plan)
     assert plan.remove_flow(flow) == []
     assert plan.take_ready("1") == plan.take_ready("2") == []
 
 
 def test_a_programs_veth_is_removed_when_it_ends() -> None:
-    plan = Shortcuts()
+    plan = OffloadPlan()
     plan.remove_flow(open_both(plan))
     plan.remove_program("2")
     again = conversation()
@@ -61,7 +61,7 @@ def test_a_programs_veth_is_removed_when_it_ends() -> None:
 
 
 def test_a_program_that_cannot_have_a_veth_uses_the_relay() -> None:
-    plan, flow = Shortcuts(), conversation()
+    plan, flow = OffloadPlan(), conversation()
     plan.request(flow)
     plan.set_veth("1", 11)
     plan.set_veth("2", None)
@@ -72,7 +72,7 @@ def test_a_program_that_cannot_have_a_veth_uses_the_relay() -> None:
 
 
 def test_a_program_may_talk_to_itself() -> None:
-    plan, flow = Shortcuts(), conversation(other="1")
+    plan, flow = OffloadPlan(), conversation(other="1")
     assert plan.request(flow) == ["1"]
     plan.set_veth("1", 11)
     assert [entry for _, entry in plan.take_ready("1")] == [MapEntry(map_key(11, A), 11), MapEntry(map_key(11, B), 11)]

@@ -23,6 +23,12 @@ from support.program import DEADLINE
 Deliver = Callable[[bytes | None], None]
 
 
+@pytest.fixture(autouse=True)
+def low_limits(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(dns_streams, "MAX_CONNECTIONS", 6)
+    monkeypatch.setattr(dns_streams, "MAX_PER_PROGRAM", 4)
+
+
 class Bench:
     """A Streams whose resolver answers `query` by b"re:" + query; b"later" is answered when told, b"no" never."""
 
@@ -32,7 +38,7 @@ class Bench:
         self.later: list[Deliver] = []
         self.asked: list[tuple[bytes, int]] = []
         self.size = 0
-        self.streams = DnsStreams(self.loop, path, self._resolve, idle_timeout=30, limit=6, max_per_program=4)
+        self.streams = DnsStreams(self.loop, path, self._resolve)
 
     def _resolve(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
         self.asked.append((query, program))
@@ -137,11 +143,11 @@ def test_the_last_answers_after_the_clients_end(bench: Bench) -> None:
     client.shutdown(socket.SHUT_WR)
     bench.turn()
     assert client.recv(100) == framed(b"re:two")
-    assert len(bench.streams) == 1
+    assert len(bench.streams._open) == 1
     bench.later[0](b"late")
     assert client.recv(100) == framed(b"late")
     assert client.recv(100) == b""
-    assert len(bench.streams) == 0
+    assert len(bench.streams._open) == 0
 
 
 def test_a_client_that_is_gone(bench: Bench) -> None:
@@ -150,7 +156,7 @@ def test_a_client_that_is_gone(bench: Bench) -> None:
     bench.turn()
     client.close()
     bench.turn()
-    assert len(bench.streams) == 0
+    assert len(bench.streams._open) == 0
     bench.later[0](b"late")
 
 
@@ -190,7 +196,7 @@ def test_idle_connections_are_closed_and_nothing_else_needs_a_timer(bench: Bench
     assert early.recv(100)
     bench.clock.now = 49
     bench.turn()
-    assert len(bench.streams) == 2
+    assert len(bench.streams._open) == 2
     assert bench.loop.next_timeout() == 1
     bench.clock.now = 50
     bench.turn()
@@ -206,7 +212,7 @@ def test_a_worker_that_never_sends_is_closed_too(bench: Bench) -> None:
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as worker:
         worker.connect(bench.path)
         bench.turn()
-        assert len(bench.streams) == 1
+        assert len(bench.streams._open) == 1
         bench.clock.now = 30
         bench.turn()
         assert worker.recv(1) == b""
@@ -217,7 +223,7 @@ def test_the_number_of_connections_is_bounded(bench: Bench) -> None:
     assert mine[-1].recv(1) == b""  # one program's share is 4
     others = [bench.client(2) for _ in range(3)]
     assert others[-1].recv(1) == b""  # 6 in all
-    assert len(bench.streams) == 6
+    assert len(bench.streams._open) == 6
     mine[0].close()
     bench.turn()
     again = bench.client()
@@ -235,7 +241,7 @@ def test_a_wrong_message_closes_the_stream(bench: Bench, message: bytes) -> None
         bench.deliver(message, theirs.fileno())
     bench.turn()
     assert ours.recv(1) == b""
-    assert len(bench.streams) == 0
+    assert len(bench.streams._open) == 0
 
 
 def test_wrong_descriptors_are_closed(bench: Bench) -> None:
@@ -246,7 +252,7 @@ def test_wrong_descriptors_are_closed(bench: Bench) -> None:
         for fds in ([], [file.fileno()], [datagrams.fileno()], [file.fileno(), file.fileno()]):
             with bench.deliver(message, *fds):
                 bench.turn()
-    assert len(bench.streams) == 0
+    assert len(bench.streams._open) == 0
     assert os.listdir("/proc/self/fd") == before
 
 
@@ -256,7 +262,7 @@ def test_another_users_worker_is_turned_away(bench: Bench, monkeypatch: pytest.M
     with theirs:
         worker = bench.deliver(b'{"program": 1}', theirs.fileno())
     bench.turn()
-    assert len(bench.streams) == 0
+    assert len(bench.streams._open) == 0
     worker.close()
     assert ours.recv(1) == b""
 

@@ -14,6 +14,7 @@ from appswitch.channel.codec import Message
 from appswitch.linux import device
 from appswitch.relay import packets
 from appswitch.relay.relay import PACKET_BUDGET, Relay
+from appswitch.table import store
 from support.program import DEADLINE
 from system.relay.wire import CLIENT, SERVER, datagram, ip
 
@@ -75,9 +76,13 @@ class Bench:
         self.upstream = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
         self.upstream.bind(("127.0.0.1", 0))
         self.upstream.settimeout(DEADLINE)
+        (directory / "table").mkdir()
+        store.make(str(directory / "table"))
+        self.table = store.Table(str(directory / "table"))
         self.relay = Relay(
             theirs,
             Names(),
+            self.table,
             domain="appswitch",
             virtual_range="100.64.0.0/10",
             run_dir=str(directory),
@@ -114,6 +119,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
     made = Bench(tmp_path)
     yield made
     made.relay.close()
+    made.table.close()
     made.upstream.close()
     made.theirs.close()
     made.control.close()

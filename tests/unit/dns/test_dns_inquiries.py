@@ -7,9 +7,9 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
 
 from appswitch.dns import message as m
-from appswitch.dns.cache import Cache
 from appswitch.dns.inquiries import SILENT_PENALTY, TIMEOUT_FRACTION, Abandon, Deliver, Effect, Inquiries, Send
 from appswitch.dns.resolv_conf import parse
+from appswitch.dns.upstream import Cache
 from appswitch.linux.timers import Timers
 from support.manual_clock import ManualClock
 
@@ -137,7 +137,7 @@ def test_errors_and_truncated_answers_are_not_cached(rcode: int) -> None:
         (first,) = core.ask(query(), "web", "a", False, ONE, now)
         assert isinstance(first, Send)
         assert delivered(core.on_response(first.attempt, answer(first.wire, **reply), now))
-    assert len(core.cache) == 0
+    assert len(core.cache._entries) == 0
 
 
 def test_a_forged_answer_changes_nothing() -> None:

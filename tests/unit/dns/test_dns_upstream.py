@@ -9,8 +9,7 @@ from hypothesis import strategies as st
 
 from appswitch.dns import message as m
 from appswitch.dns import upstream
-from appswitch.dns.cache import Cache
-from appswitch.dns.upstream import MAX_LIFETIME, UpstreamAnswer, key_of, read
+from appswitch.dns.upstream import MAX_LIFETIME, Cache, UpstreamAnswer, key_of, read
 
 SOA = dnslib.SOA("ns.test", "root.test", (1, 3600, 600, 86400, 25))
 
@@ -169,7 +168,7 @@ def test_cache_entries_expire() -> None:
         assert found is not None
         assert found[1] == age
     assert cache.get("web", 130.0) is None
-    assert (len(cache), cache._size) == (0, 0)
+    assert (len(cache._entries), cache._size) == (0, 0)
 
 
 def test_the_cache_is_bounded_and_keeps_entries_in_use() -> None:
@@ -185,9 +184,9 @@ def test_the_cache_is_bounded_and_keeps_entries_in_use() -> None:
     for number in range(20):
         cache.put(number, kept(size=200), 0.0)
         cache.put(number, kept(size=200), 0.0)
-    assert (len(cache), cache._size) == (16, 3200)
+    assert (len(cache._entries), cache._size) == (16, 3200)
     cache.clear()
-    assert (len(cache), cache._size) == (0, 0)
+    assert (len(cache._entries), cache._size) == (0, 0)
 
 
 def test_an_error_without_a_question_is_passed_on_and_not_cached() -> None:

@@ -1,4 +1,4 @@
-"""Generates the three eBPF (tcx) programs that forward datagrams between two programs' namespaces. Pure.
+"""Generates the three eBPF (tcx) programs that forward datagrams between two programs' namespaces.
 
 `as0` is a program's network device. The hub is a private namespace with a veth pair to each program's (`hub.py`).
 """

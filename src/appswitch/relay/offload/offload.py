@@ -10,15 +10,16 @@ from __future__ import annotations
 import logging
 import os
 import time
+from collections.abc import Iterable
 
 from appswitch.dns.forward import Stats
 from appswitch.linux import features
 from appswitch.linux.bpf.maps import HASH, NO_PREALLOC, BpfMap, MapSpec
 from appswitch.linux.event_loop import EventLoop
-from appswitch.relay.conntrack import Owner, UdpFlow
+from appswitch.relay.conntrack import Hop, Owner, UdpFlow
 from appswitch.relay.offload.bytecode import KEY, VALUE
 from appswitch.relay.offload.hub import Hub, Veth
-from appswitch.relay.offload.shortcuts import MapEntry, Shortcuts
+from appswitch.relay.offload.plan import MapEntry, OffloadPlan
 from appswitch.relay.program import RelayProgram
 
 #: Datagrams after which a conversation is offloaded. A single request and reply is not worth creating a veth.
@@ -26,7 +27,7 @@ OFFLOAD_AFTER = 8
 #: Larger packets, in bytes, stay with the relay, because the kernel would not add an Ethernet header to them.
 MAX_PACKET_SIZE = 16000
 #: The longest wait, in seconds, for a busy sender's queue at the relay to empty before it is offloaded anyway.
-_SETTLE_TIMEOUT = 0.25
+_DRAIN_TIMEOUT = 0.25
 #: The size of the map: two entries per conversation, about 10 MB when full. The relay forwards the rest.
 _MAX_ENTRIES = 65536
 
@@ -41,7 +42,7 @@ class Offload:
 
     def __init__(self, loop: EventLoop, stats: Stats) -> None:
         self._stats = stats
-        self._shortcuts = Shortcuts()
+        self._plan = OffloadPlan()
         self._programs: dict[Owner, RelayProgram] = {}
         self._veths: dict[Owner, Veth] = {}
         self._hub: Hub | None = None
@@ -55,12 +56,8 @@ class Offload:
 
     def is_eligible(self, program: RelayProgram) -> bool:
         """Return whether the program can be offloaded. It must be root's: a user could pass off another's namespace."""
-        return (
-            self._hub is not None
-            and program.identity is not None
-            and program.identity.uid == 0
-            and program.diag is not None
-        )
+        is_root = program.identity is not None and program.identity.uid == 0
+        return is_root and self._hub is not None and program.diag is not None
 
     def attach(self, program: RelayProgram) -> None:
         self._programs[program.id] = program
@@ -68,7 +65,7 @@ class Offload:
     def detach(self, program: RelayProgram) -> None:
         """Unregister a program that has ended. Its conversations must have been forgotten first."""
         if self._programs.pop(program.id, None) is not None:
-            self._shortcuts.remove_program(program.id)
+            self._plan.remove_program(program.id)
             veth = self._veths.pop(program.id, None)
             if veth is not None and self._hub is not None:
                 self._hub.remove_veth(veth)
@@ -85,43 +82,52 @@ class Offload:
         if self.is_eligible(client) and self.is_eligible(server) and not (client.failing or server.failing):
             flow.offload_countdown = OFFLOAD_AFTER
 
+    def on_health_change(self, program: RelayProgram, hops: Iterable[Hop]) -> None:
+        """Return a failing program's conversations to the relay, which can fail over. Offload them again afterwards."""
+        for hop in hops:
+            is_direct = isinstance(hop.to, RelayProgram) and hop.rewrite is None
+            if program.failing:
+                self.forget(hop.flow)
+            elif is_direct and hop.to.addresses.isdisjoint(program.addresses):
+                self.consider(hop.flow, program, hop.to)
+
     def on_packet(self, flow: UdpFlow, length: int) -> None:
         """Start offloading the conversation if possible. `length` is in bytes, or 0 for a batch of small datagrams."""
         if length > MAX_PACKET_SIZE:
             # Smaller, offloaded packets would overtake this one, so the whole conversation stays with the relay.
             self.forget(flow)
-        elif self._shortcuts.entries(flow):
+        elif self._plan.entries(flow):
             flow.offload_countdown = 1  # only the other direction is offloaded so far
         elif self._hub is not None and len(flow.keys) == 2:
-            for owner in self._shortcuts.request(flow):
+            for owner in self._plan.request(flow):
                 self._hub.add_veth(self._programs[owner])
             for owner, _ in flow.keys:
-                self._schedule_settle(owner)
+                self._set_deadline(owner)
 
-    def settle(self, program: RelayProgram) -> None:
+    def offload_waiting(self, program: RelayProgram) -> None:
         """Offload a program's waiting conversations, now that none of its datagrams is queued at the relay."""
-        program.settle_deadline = 0.0
-        for flow, entry in self._shortcuts.take_ready(program.id):
-            if not self._shortcuts.entries(flow)[1:]:
+        program.offload_deadline = 0.0
+        for flow, entry in self._plan.take_ready(program.id):
+            if len(self._plan.entries(flow)) < 2:  # count a conversation for its first direction only
                 self._stats.add("offloaded")
             self._write_entry(flow, entry)
 
     def last_seen(self, flow: UdpFlow) -> float:
         """Return the monotonic time at which the kernel last forwarded a datagram of the conversation, or 0."""
-        values = [self._map.get(entry.key) for entry in self._shortcuts.entries(flow)]
+        values = [self._map.get(entry.key) for entry in self._plan.entries(flow)]
         return max((VALUE.unpack(value)[1] / 1e9 for value in values if value is not None), default=0.0)
 
     def forget(self, flow: UdpFlow) -> None:
         """Remove a conversation from the map, because it has ended or must return to the relay."""
         flow.offload_countdown = 0
-        for entry in self._shortcuts.remove_flow(flow):
+        for entry in self._plan.remove_flow(flow):
             value = self._map.take(entry.key)
             if value is not None:
                 self._stats.add("datagrams_offloaded", VALUE.unpack(value)[2])
 
     def _write_entry(self, flow: UdpFlow, entry: MapEntry) -> None:
         """Write one direction of a conversation into the map, keeping the entry's count if it exists."""
-        if entry not in self._shortcuts.entries(flow):
+        if entry not in self._plan.entries(flow):
             return  # the conversation was forgotten, because another of its entries did not fit
         old = self._map.get(entry.key)
         count = 0 if old is None else VALUE.unpack(old)[2]
@@ -141,12 +147,12 @@ class Offload:
             return
         if veth is not None:
             self._veths[program.id] = veth
-        self._shortcuts.set_veth(program.id, None if veth is None else veth.hub_ifindex)
+        self._plan.set_veth(program.id, None if veth is None else veth.hub_ifindex)
         for owner in self._programs:
-            self._schedule_settle(owner)
+            self._set_deadline(owner)
 
-    def _schedule_settle(self, owner: Owner) -> None:
-        """If the program has conversations ready to offload, set the deadline for the relay to call `settle`."""
+    def _set_deadline(self, owner: Owner) -> None:
+        """If the program has conversations ready, set the deadline for the relay to call `offload_waiting`."""
         program = self._programs[owner]
-        if not program.settle_deadline and self._shortcuts.has_ready(owner):
-            program.settle_deadline = time.monotonic() + _SETTLE_TIMEOUT
+        if not program.offload_deadline and self._plan.has_ready(owner):
+            program.offload_deadline = time.monotonic() + _DRAIN_TIMEOUT

@@ -56,19 +56,17 @@ class Roles:
         trap_loop.run(channel, self.worker_settings(index))
 
     def _run_relay(self, channel: socket.socket) -> NoReturn:
-        relay.run(
+        table = Table(self._run_dir.table)  # LMDB allows one handle per process
+        relay.Relay(
             channel,
-            self._open_table,
+            TableDirectory(table),
+            table,
             domain=DOMAIN,
             virtual_range=str(self._settings.network),
             run_dir=self._run_dir.path,
             upstreams=list(self._settings.upstreams) or None,
             stats=Counters(f"{self._run_dir.stats}/relay"),
-        )
-
-    def _open_table(self) -> tuple[TableDirectory, Table]:
-        table = Table(self._run_dir.table)  # LMDB allows one handle per process
-        return TableDirectory(table), table
+        ).run()
 
     def _run_router(self, channel: socket.socket) -> NoReturn:
         os.umask(0o022)  # cached bytecode must be readable by every user

@@ -1,4 +1,4 @@
-"""Tracks which UDP conversations are offloaded to the kernel, and computes their BPF map entries. Pure.
+"""Tracks which UDP conversations are offloaded to the kernel, and computes their BPF map entries.
 
 An entry covers one direction. It can be written once both programs have a veth to the hub (a private namespace), and
 the relay has forwarded all of the sender's earlier datagrams, which offloaded ones would otherwise overtake.
@@ -27,13 +27,13 @@ class _Direction(NamedTuple):
     receiver: Owner
 
 
-class Shortcuts:
+class OffloadPlan:
     """The programs' veths, and the conversations that are offloaded or waiting to be. An `Owner` is a program's id."""
 
     def __init__(self) -> None:
         self._hub_ifindexes: dict[Owner, int] = {}
-        #: Programs whose veth is being created, and programs for which that failed.
-        self._creating: set[Owner] = set()
+        #: Programs for which a veth has been requested, and those for which its creation failed.
+        self._requested: set[Owner] = set()
         self._failed: set[Owner] = set()
         #: The directions that wait to be offloaded, by sender.
         self._waiting: defaultdict[Owner, dict[UdpFlow, list[_Direction]]] = defaultdict(dict)
@@ -46,17 +46,13 @@ class Shortcuts:
             return []
         self._waiting[client].setdefault(flow, []).append(_Direction(forward_key, server))
         self._waiting[server].setdefault(flow, []).append(_Direction(reply_key, client))
-        missing = [
-            owner
-            for owner in dict.fromkeys((client, server))
-            if not (owner in self._hub_ifindexes or owner in self._creating)
-        ]
-        self._creating.update(missing)
+        missing = [each for each in dict.fromkeys((client, server)) if each not in self._requested]
+        self._requested.update(missing)
         return missing
 
     def set_veth(self, owner: Owner, hub_ifindex: int | None) -> None:
         """Record the ifindex of a program's new veth in the hub, or None if it could not be created."""
-        self._creating.discard(owner)
+        self._requested.add(owner)
         if hub_ifindex is not None:
             self._hub_ifindexes[owner] = hub_ifindex
         else:
@@ -79,9 +75,8 @@ class Shortcuts:
             ready = [direction for direction in directions if direction.receiver in self._hub_ifindexes]
             for direction in ready:
                 directions.remove(direction)
-                entry = MapEntry(
-                    map_key(self._hub_ifindexes[owner], direction.key), self._hub_ifindexes[direction.receiver]
-                )
+                key = map_key(self._hub_ifindexes[owner], direction.key)
+                entry = MapEntry(key, self._hub_ifindexes[direction.receiver])
                 self._written.setdefault(flow, []).append(entry)
                 entries.append((flow, entry))
             if not directions:
@@ -102,7 +97,7 @@ class Shortcuts:
         """Forget a program that has ended. Its conversations must have been removed first."""
         self._waiting.pop(owner, None)
         self._hub_ifindexes.pop(owner, None)
-        self._creating.discard(owner)
+        self._requested.discard(owner)
         self._failed.discard(owner)
 
 
