@@ -37,7 +37,8 @@ class IdleReport:
 
     def _check(self) -> None:
         worker = self._worker
-        # Connections can outlive their programs: they may wait for queue space, or belong to another program by now.
+        # Connections can outlive their programs: they may wait for queue space or for their addresses
+        # (`late_carriers`), or belong to another program by now.
         if worker.backlog_waiters or worker.receiver.late_carriers or worker.accepted.tracks_exited():
             self._timer.start(IDLE_AFTER)
         else:

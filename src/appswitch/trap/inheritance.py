@@ -1,4 +1,7 @@
-"""Passes a program's socket records (`End`) and unanswered calls, in a memfd, to a worker in another run directory."""
+"""Passes a program's socket records (`End`) and unanswered calls, in a memfd, to a worker in another run directory.
+
+That happens when the switch goes down while programs keep running, and again when the next switch adopts them.
+"""
 
 from __future__ import annotations
 

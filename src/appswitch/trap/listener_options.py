@@ -10,12 +10,12 @@ from __future__ import annotations
 
 import os
 import socket
-from contextlib import closing, suppress
+from contextlib import suppress
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
 
 from appswitch.linux import sockopt
 from appswitch.linux.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
-from appswitch.linux.view import View, release, view
+from appswitch.linux.view import View, view
 from appswitch.table.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
@@ -54,24 +54,20 @@ def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]
 def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
     """Save an option that the program has set successfully after listen()."""
     if listener.native >= 0 and (key in _COMPARED or key in _BUFFERS):
-        with closing(socket.socket(fileno=socket.dup(listener.native))) as native:
-            apply_options(native, {key: value})
+        apply_options(view(listener.native), {key: value})
 
 
 def recover(listener: Listener) -> None:
     """Restore the options of a listener that an earlier worker created."""
     if listener.native < 0:
         return
-    native = view(socket.dup(listener.native))
-    try:
-        with socket.socket(listener.family) as new:
-            defaults = read_options(new, _COMPARED)
-        options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
-        locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
-        options |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
-        listener.inherited = take_inherited(native, options)
-    finally:
-        release(native)
+    native = view(listener.native)
+    with socket.socket(listener.family) as new:
+        defaults = read_options(new, _COMPARED)
+    options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
+    locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
+    options |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
+    listener.inherited = take_inherited(native, options)
     listener.options = options
     publish_window(listener.cookie, options)
 

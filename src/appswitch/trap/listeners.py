@@ -24,7 +24,7 @@ from typing import Final
 
 from appswitch.linux import sock_diag
 from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.view import View
+from appswitch.linux.view import View, view
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, Service, instance_number
@@ -143,10 +143,7 @@ class Listeners:
 
     def _from_row(self, row: Service, native: int = -1) -> Listener:
         family = socket.AF_INET if row.bound.startswith(MAPPED) else socket.AF_INET6
-        native_cookie = 0
-        if native >= 0:
-            with socket.socket(fileno=os.dup(native)) as sock:
-                native_cookie = cookie_of(sock)
+        native_cookie = cookie_of(view(native)) if native >= 0 else 0
         row = replace(row, state=UP)  # here the state only says whether it listens; the table has its health
         listener = Listener(row.cookie, native_cookie, row.program, family, (row.bound, row.port), row, native)
         self.accepting.watch(listener)

@@ -106,6 +106,7 @@ class WorkerLoop:
         self._stored: dict[int, dict[str, list[int]]] = {}
         #: Limits on how long the worker waits for each user's tracers.
         self._wait_budgets: dict[int, WaitBudget] = {}
+        #: The sockets that the previous worker left connecting, while it made the real connections on others.
         self._placeholders = detached_route.left_over(self._worker)
         #: The cookies of the local TCP connections that the previous worker accepted, by program.
         self._accepted_before: dict[int, list[int]] = {}

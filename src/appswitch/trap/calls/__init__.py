@@ -9,7 +9,7 @@ like the original. `or_nested` adds a second handler for sockets of namespaces t
 from __future__ import annotations
 
 from appswitch.linux.seccomp import Call
-from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, nested_connections, options
+from appswitch.trap.calls import accept, bind, connect, ioctl, listen, names, nested, options
 from appswitch.trap.calls.nested import or_nested
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Handler, Worker
@@ -22,13 +22,13 @@ def _epoll_create(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
 
 HANDLERS: dict[str, Handler] = {
-    "connect": or_nested(connect.connect, nested_connections.connect),
-    "accept": or_nested(accept.accept, nested_connections.accept),
-    "accept4": or_nested(accept.accept, nested_connections.accept),
+    "connect": or_nested(connect.connect, nested.connect),
+    "accept": or_nested(accept.accept, nested.accept),
+    "accept4": or_nested(accept.accept, nested.accept),
     "getsockname": or_nested(names.getsockname, nested.getsockname),
     "getpeername": or_nested(names.getpeername, nested.getpeername),
     "bind": or_nested(bind.bind, nested.bind),
-    "listen": or_nested(listen.listen, nested_connections.listen),
+    "listen": or_nested(listen.listen, nested.listen),
     "setsockopt": or_nested(options.setsockopt, nested.setsockopt),
     "getsockopt": or_nested(options.getsockopt, nested.getsockopt),
     "epoll_create": _epoll_create,

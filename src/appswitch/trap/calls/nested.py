@@ -1,24 +1,36 @@
 """Handles calls on sockets of a nested namespace, which the program created itself. No policy applies there.
 
 The worker makes each call on a copy of the caller's socket. It never lets the kernel continue the call, because the
-descriptor could be swapped meanwhile. `nested_connections` has the calls that may block.
+descriptor could be swapped meanwhile. A call that would block is parked, and retried when its socket is ready.
 """
 
 from __future__ import annotations
 
+import contextlib
 import ctypes
 import errno
-from collections.abc import Callable
+import fcntl
+import os
+import select
+import socket
+from collections.abc import Callable, Iterator
 from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
+from typing import NamedTuple
 
-from appswitch.linux import capabilities, libc, sockaddr
+from appswitch.launch.filter import MSG_FASTOPEN
+from appswitch.linux import capabilities, libc, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_RCVBUFFORCE, SO_SNDBUFFORCE
+from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL, SO_RCVBUFFORCE, SO_SNDBUFFORCE
+from appswitch.peer import handoff
+from appswitch.trap.calls.accept import CANCELLED, VALID_FLAGS, flags_of
+from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.transports.attempt import raw_connect
+from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Handler, Worker
 
 NestedHandler = Callable[[Worker, TrappedProgram, Call, Borrowed], None]
@@ -33,6 +45,8 @@ _PRIVILEGED = {
     *((IPPROTO_IPV6, name) for name in (34, 35, 75)),
     (IPPROTO_TCP, 19),
 }
+_UNSPEC = bytes(2)
+_IN_PROGRESS = (errno.EINPROGRESS, errno.EALREADY)
 
 
 def or_nested(handler: Handler, nested: NestedHandler) -> Handler:
@@ -42,12 +56,12 @@ def or_nested(handler: Handler, nested: NestedHandler) -> Handler:
         try:
             handler(worker, program, call)
         except NestedNamespace:
-            answer(nested, worker, program, call)
+            _answer(nested, worker, program, call)
 
     return either
 
 
-def answer(nested: NestedHandler, worker: Worker, program: TrappedProgram, call: Call) -> None:
+def _answer(nested: NestedHandler, worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Run `nested` for an IPv4 or IPv6 socket of a nested namespace. Other families are left to the kernel."""
     with program.socket_of(call) as sock:
         if not is_nested(sock):
@@ -79,13 +93,13 @@ def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) ->
 
 
 def getsockname(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    _, address = call_for_address("getsockname", sock.fileno())
+    _, address = _call_for_address("getsockname", sock.fileno())
     program.write_sized(call, call.a1, call.a2, address)
     program.reply(call)
 
 
 def getpeername(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
-    _, address = call_for_address("getpeername", sock.fileno())
+    _, address = _call_for_address("getpeername", sock.fileno())
     program.write_sized(call, call.a1, call.a2, address)
     program.reply(call)
 
@@ -97,7 +111,7 @@ def read_address(program: TrappedProgram, call: Call) -> bytes:
     return program.read(call, call.a1, length)
 
 
-def call_for_address(name: str, fd: int, *flags: int) -> tuple[int, bytes]:
+def _call_for_address(name: str, fd: int, *flags: int) -> tuple[int, bytes]:
     """Make a libc call that fills in a sockaddr, and return its result and that address."""
     raw, size = ctypes.create_string_buffer(sockaddr.MAX_SIZE), _int_buffer(sockaddr.MAX_SIZE)
     result = call_libc(name, fd, raw, size, *flags)
@@ -136,3 +150,125 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrow
 
 def _int_buffer(value: int) -> ctypes.Array[ctypes.c_char]:
     return ctypes.create_string_buffer(value.to_bytes(4, "little", signed=True), 4)
+
+
+# connections ------------------------------------------------------------------------------------------
+
+
+def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
+    raw, fd = read_address(program, call), sock.fileno()
+    if raw[:2] == _UNSPEC or sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
+        code = raw_connect(fd, raw)  # this never blocks
+    else:
+        code = _connect_nonblocking(sock, raw)
+        if code in _IN_PROGRESS and os.get_blocking(fd):
+            code = _connect_nonblocking(sock, raw)  # a second call reports a local connection, established by now
+            if code in _IN_PROGRESS:
+                _wait(worker, program, call, sock, _CONNECTED, connect, deadline)
+                return
+    if code:
+        raise Failure(code)
+    program.reply(call)
+
+
+def _connect_nonblocking(sock: Borrowed, raw: bytes) -> int:
+    """Start or check a connection without blocking, and without changing O_NONBLOCK. Returns the errno, or 0."""
+    flags = MSG_FASTOPEN | socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
+    try:
+        libc.call("sendto", sock.fileno(), b"", 0, flags, raw, len(raw))
+    except OSError as error:
+        if error.errno != errno.EOPNOTSUPP:
+            return error.errno or errno.EINVAL
+        with _with_min_timeout(sock, socket.SO_SNDTIMEO):  # net.ipv4.tcp_fastopen is off in that namespace
+            return raw_connect(sock.fileno(), raw)
+    return 0
+
+
+def listen(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
+    call_libc("listen", sock.fileno(), as_int(call.a1))
+    program.reply(call)
+
+
+def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
+    flags = flags_of(call)
+    if flags & ~VALID_FLAGS:
+        raise Failure(errno.EINVAL)
+    accepted = program.undelivered.pop(cookie_of(sock), None)
+    if accepted is None:
+        if sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN) and not handoff.poll_now(sock.fileno()):
+            if not os.get_blocking(sock.fileno()):
+                raise Failure(errno.EAGAIN)
+            _wait(worker, program, call, sock, _ACCEPTABLE, accept, deadline)
+            return
+        with _with_min_timeout(sock, socket.SO_RCVTIMEO):  # a program of another worker may share the listener
+            accepted = _call_for_address("accept4", sock.fileno(), socket.SOCK_CLOEXEC)
+    connection_fd, address = accepted
+    if call.a1:
+        try:
+            program.write_sized(call, call.a1, call.a2, address)
+        except FileNotFoundError:  # the call was interrupted, so the next one gets the connection
+            program.undelivered[cookie_of(sock)] = accepted
+            return
+        except (Failure, OSError):
+            os.close(connection_fd)  # the kernel drops the connection too
+            raise
+    fcntl.fcntl(connection_fd, fcntl.F_SETFL, os.O_NONBLOCK if flags & socket.SOCK_NONBLOCK else 0)
+    try:
+        program.hand_over(call, connection_fd, bool(flags & socket.SOCK_CLOEXEC))
+    except OSError as error:
+        program.undelivered[cookie_of(sock)] = accepted
+        if error.errno not in CANCELLED:
+            raise Failure(errno.EMFILE) from None
+    else:
+        os.close(connection_fd)
+
+
+# blocked calls ----------------------------------------------------------------------------------------
+
+
+class _WaitCondition(NamedTuple):
+    """What a blocked call waits for: the socket's events, the option with its timeout, and the errno on timeout."""
+
+    events: int
+    option: int
+    timeout_error: int
+
+
+_ACCEPTABLE = _WaitCondition(select.EPOLLIN, socket.SO_RCVTIMEO, errno.EAGAIN)
+_CONNECTED = _WaitCondition(select.EPOLLOUT, socket.SO_SNDTIMEO, errno.EINPROGRESS)
+
+
+def _wait(
+    worker: Worker,
+    program: TrappedProgram,
+    call: Call,
+    sock: Borrowed,
+    condition: _WaitCondition,
+    handler: Callable[..., None],
+    deadline: float | None,
+) -> None:
+    """Retry `handler` once the socket is ready or the thread exits. An epoll does not keep the socket open."""
+    if deadline is None:
+        deadline = deadline_of(sock, condition.option)
+    retry = partial(worker.handle, partial(_answer, partial(handler, deadline=deadline)), program, call)
+    with contextlib.ExitStack() as cleanup:
+        ready = cleanup.enter_context(select.epoll())
+        ready.register(sock.fileno(), condition.events)
+        thread = pidfd.open_thread(call.tid)
+        cleanup.callback(os.close, thread)
+        ready.register(thread, select.EPOLLIN)
+        waiting = worker.pending.park(program, call)
+        waiting.at_end(cleanup.pop_all().close)
+    waiting.until(deadline, condition.timeout_error)
+    waiting.watch(ready.fileno(), lambda: waiting.resume(retry))
+
+
+@contextlib.contextmanager
+def _with_min_timeout(sock: Borrowed, option: int) -> Iterator[None]:
+    """Limit blocking calls on the socket to one kernel tick, inside the `with` statement."""
+    saved: bytes = sock.getsockopt(SOL_SOCKET, option, len(MIN_TIMEOUT))
+    sock.setsockopt(SOL_SOCKET, option, MIN_TIMEOUT)
+    try:
+        yield
+    finally:
+        sock.setsockopt(SOL_SOCKET, option, saved)

@@ -78,7 +78,7 @@ def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
     vip, _ = vip_and_destination(identity, destination)
     is_own_vip = vip == identity.vip
     if (engine := attempt.program.engine) is not None:
-        # The engine's resolver may have returned the address of a container that is not listening yet.
+        # The engine's resolver may have returned the address of a container (sandbox) that is not listening yet.
         sandboxes = attempt.worker.table.sandboxes
         target = sandboxes.at(destination, own_sandbox := sandboxes.of(engine.container))
         if target is not None and direct_source(identity, own_sandbox, target, destination) is not None:
