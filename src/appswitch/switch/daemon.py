@@ -22,7 +22,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups, features, priority
 from appswitch.switch import logfile, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
-from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem
+from appswitch.switch.fd_store import STOPPING_KEY, FdStore, ProcessLink, StoredItem
 from appswitch.switch.keeper import Keeper, inherited, send
 from appswitch.switch.processes import close_others
 from appswitch.switch.registry import Registry
@@ -109,10 +109,10 @@ def succeed(memory: int) -> None:
     Keeper(partial(_supervise, settings), store).take_over(link)
 
 
-def _supervise(settings: Settings, store: FdStore, line: ProcessLink) -> None:
+def _supervise(settings: Settings, store: FdStore, link: ProcessLink) -> None:
     supervise = partial(_supervise, settings)
-    supervisor = Supervisor(settings, store, line, lambda store, line: Keeper(supervise, store).take_over(line))
-    if "end" in store:  # the switch is stopping
+    supervisor = Supervisor(settings, store, link, lambda store, link: Keeper(supervise, store).take_over(link))
+    if STOPPING_KEY in store:
         supervisor.finish()
         return
     try:

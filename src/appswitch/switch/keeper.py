@@ -26,7 +26,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups
 from appswitch.switch import installation
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
-from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem, descriptors
+from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem, descriptors
 from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
 
 log = logging.getLogger("appswitch.supervisor")
@@ -132,7 +132,7 @@ class Keeper:
 
     def _on_signal(self, link: ProcessLink) -> None:
         """Stop the switch on SIGTERM or SIGINT, even if the supervisor has just died."""
-        self._store["end"] = StoredItem()  # this key makes the next supervisor only finish the shutdown
+        self._store[STOPPING_KEY] = StoredItem()  # makes the next supervisor only finish the shutdown
         try:
             self._wake_r.recv(64)
             signal.pidfd_send_signal(link.pidfd, signal.SIGTERM)
@@ -189,8 +189,8 @@ class Keeper:
             self._is_down = True
         elif self._on_up is not None:
             raise SwitchError(self._start_error)
-        elif "way" in self._store and self._backoff.ready_at is not None:
-            self._backoff = RestartBackoff()  # "way" is set by a supervisor that exits for an upgrade
+        elif UPGRADING_KEY in self._store and self._backoff.ready_at is not None:
+            self._backoff = RestartBackoff()  # a planned exit
         else:
             self._back_off(status)
 
@@ -201,7 +201,7 @@ class Keeper:
             log.error("the supervisor %s; stopping the switch", crash_loop)
             last_failure.save(RunDir(self._store["settings"].document["run_dir"]), f"its supervisor {crash_loop}")
             # One last supervisor only cleans up, and leaves the programs to a standby process for the next switch.
-            self._store["end"], self._has_failed = StoredItem(), True
+            self._store[STOPPING_KEY], self._has_failed = StoredItem(), True
             return
         log.error("the supervisor %s; restarting it", status)
         signals = select.poll()
