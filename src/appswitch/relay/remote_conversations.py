@@ -127,9 +127,8 @@ class RemoteConversations:
             return
         key = _key_of(received)
         hop = self._flows.find(REMOTE_OWNER, key, now)
-        if received.kind in _REASONS:
-            if hop is not None:  # the peer refused one of the program's datagrams
-                assert hop.rewrite is not None
+        if received.kind in _REASONS:  # the peer refused one of a program's datagrams
+            if hop is not None and hop.rewrite is not None:  # a cached denial has no program to report it to
                 hop.to.refuse_earlier(hop.rewrite.reversed(), _REASONS[received.kind])
                 self._flows.drop(hop.flow)
             return

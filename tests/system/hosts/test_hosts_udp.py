@@ -284,6 +284,10 @@ def test_datagrams_from_outside_the_cluster_are_dropped_and_counted(pair: Hosts,
         alone = counted("udp_incomplete")
         sock.sendto(made(5, kind=datagram.DATA | datagram.FIRST), row.real)
         wait_until(lambda: counted("udp_incomplete") == alone + 1, lambda: "a part without the other to be given up")
+        # An error for a conversation that this relay has just denied is ignored, and the relay keeps running.
+        sock.sendto(made(6, source_port=40001, tags=()), row.real)
+        sock.sendto(made(7, source_port=40001, kind=datagram.NOBODY, tags=(), payload=b""), row.real)
+        assert sock.recv(1000)[:2] == bytes([datagram.VERSION, datagram.DENIED])
         # Authentic, but policy is asked here, too; and not for a program of this host.
         for changes, kind in (
             ({"tags": ()}, datagram.DENIED),
