@@ -94,7 +94,6 @@ def _run_as_sibling(inspect: Callable[[_TestProgram], Iterator[str]]) -> str:
 
 
 def _fork(work: Callable[[], None]) -> int:
-    """Run `work` in a child process, and return the child's pid."""
     pid = os.fork()
     if pid == 0:
         try:

@@ -40,7 +40,7 @@ def watch(*, routes: bool = False) -> socket.socket:
     The caller need not parse the messages.
     """
     route = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE)
-    route.bind((0, _ADDRESS_GROUPS | _RTMGRP_IPV4_ROUTE * routes))
+    route.bind((0, _ADDRESS_GROUPS | (_RTMGRP_IPV4_ROUTE if routes else 0)))
     route.setblocking(False)
     return route
 

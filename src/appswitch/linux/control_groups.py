@@ -33,7 +33,6 @@ class ControlGroup(NamedTuple):
 
     @property
     def is_session(self) -> bool:
-        """Whether the group belongs to a login session."""
         return (self.unit or "").startswith("session-")
 
     def ancestors(self) -> list[str]:
@@ -52,7 +51,7 @@ def own() -> ControlGroup | None:
             for line in mounts:
                 fields = line.split()
                 if path is not None and fields[fields.index("-") + 1] == "cgroup2":
-                    top, mount = fields[3].rstrip("/"), fields[4]
+                    top, mount = fields[3].rstrip("/"), fields[4]  # the group that is mounted, and where
                     if path.startswith(f"{top}/"):
                         return ControlGroup(mount, path[len(top) :])
     return None
@@ -72,8 +71,7 @@ def enter_own(group: ControlGroup, run_dir: str) -> None:
 
 
 def directory_name(run_dir: str) -> str:
-    """Return the name of the group for the switch of `run_dir`."""
-    return f"{_NAME}{run_dir.replace('/', '-')}"[-200:]
+    return f"{_NAME}{run_dir.replace('/', '-')}"[-200:]  # a file name has at most 255 bytes
 
 
 def has_own(group: ControlGroup, run_dir: str) -> bool:

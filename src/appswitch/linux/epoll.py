@@ -24,7 +24,6 @@ _CTL_ADD, _CTL_DEL, _CTL_MOD = 1, 2, 3
 _epoll_ctl = libc.epoll_ctl
 _epoll_ctl.argtypes = (ctypes.c_int, ctypes.c_int, ctypes.c_int, ctypes.c_char_p)
 _EVENT = struct.Struct("=IQ" if os.uname().machine == "x86_64" else "I4xQ")  # packed only on x86-64
-_getpid = os.getpid
 
 #: Our descriptor numbers that `_borrow_number` must not use, because their files have record locks. Closing any
 #: descriptor of a file releases all of those (fcntl(2)).
@@ -35,8 +34,6 @@ _IMPLICIT_EVENTS = select.EPOLLERR | select.EPOLLHUP
 
 
 class _KcmpEpollSlot(ctypes.Structure):
-    """struct kcmp_epoll_slot."""
-
     _fields_ = (("efd", ctypes.c_uint32), ("tfd", ctypes.c_uint32), ("toff", ctypes.c_uint32))
 
 
@@ -47,7 +44,7 @@ def registered(tid: int, epoll_number: int, number: int, ours: int) -> bool | No
     """
     slot = _KcmpEpollSlot(epoll_number, number, 0)
     while True:
-        result = libc.syscall(NR.kcmp, _getpid(), tid, _KCMP_EPOLL_TFD, ours, ctypes.byref(slot))
+        result = libc.syscall(NR.kcmp, os.getpid(), tid, _KCMP_EPOLL_TFD, ours, ctypes.byref(slot))
         if result == 0:
             return True
         if result < 0:
@@ -197,7 +194,7 @@ def _borrow_number(epoll: int, number: int, changes: tuple[_Change, ...]) -> Non
     try:
         saved = fcntl.fcntl(number, fcntl.F_DUPFD_CLOEXEC, above)
     except OSError:
-        saved = -1
+        saved = -1  # we have nothing at that number
     try:
         for fd, (_, operation, events, data) in zip(copies, changes, strict=True):
             os.dup2(fd, number, inheritable=False)

@@ -33,7 +33,6 @@ class EventLoop(Timers):
         return lambda: self.forget(fd)
 
     def change(self, fd: int, events: int) -> None:
-        """Change the events that `fd` is watched for."""
         self._epoll.modify(fd, events)
 
     def forget(self, fd: int) -> None:
@@ -63,5 +62,4 @@ class EventLoop(Timers):
         function(*args)
 
     def close(self) -> None:
-        """Close the epoll descriptor."""
         self._epoll.close()

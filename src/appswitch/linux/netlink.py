@@ -42,7 +42,6 @@ Message = tuple[int, int, bytes]
 
 
 def family_of(address: str) -> int:
-    """Return AF_INET or AF_INET6 for an address in text form."""
     return socket.AF_INET6 if ":" in address else socket.AF_INET
 
 
@@ -52,8 +51,8 @@ def _new_link_message(flags: int, index: int, state: int, change: int, attribute
 
 def link_message(index: int, *, up: bool = False, arp: bool = True, multicast: bool = True, mtu: int = 0) -> Message:
     """Build a request that brings a device up, disables its ARP (and NDP) or multicast, or sets its MTU."""
-    state = _IFF_UP * up | _IFF_NOARP * (not arp)
-    change = state | _IFF_MULTICAST * (not multicast)
+    state = (_IFF_UP if up else 0) | (0 if arp else _IFF_NOARP)
+    change = state | (0 if multicast else _IFF_MULTICAST)  # a flag in `change` but not in `state` is cleared
     return _new_link_message(ACK, index, state, change, attribute(_IFLA_MTU, struct.pack("=I", mtu)) if mtu else b"")
 
 
@@ -127,7 +126,8 @@ def address_message(index: int, address: str, *, deprecated: bool = False, prefi
 
 
 def delete_address_message(index: int, address: str, prefix: int) -> Message:
-    return _RTM_DELADDR, ACK, address_message(index, address, prefix=prefix)[2]
+    _, _, body = address_message(index, address, prefix=prefix)
+    return _RTM_DELADDR, ACK, body
 
 
 def local_route_message(index: int, address: str) -> Message:
@@ -155,7 +155,8 @@ def default_route_message(index: int, family: int, source: str = "") -> Message:
 def gateway_message(index: int, gateway: str) -> Message:
     """Build a request that replaces the IPv4 default route with one through this gateway, or through none if ""."""
     if not gateway:
-        return _RTM_NEWROUTE, frames.REPLACE, default_route_message(index, socket.AF_INET)[2]
+        _, _, body = default_route_message(index, socket.AF_INET)
+        return _RTM_NEWROUTE, frames.REPLACE, body
     body = RTMSG.pack(socket.AF_INET, 0, 0, 0, _RT_TABLE_MAIN, _RTPROT_BOOT, 0, _RTN_UNICAST, _RTNH_F_ONLINK)
     body += attribute(_RTA_OIF, struct.pack("=I", index))
     return _RTM_NEWROUTE, frames.REPLACE, body + attribute(_RTA_GATEWAY, socket.inet_aton(gateway))
@@ -211,8 +212,7 @@ class RouteSocket:
     """
 
     def __init__(self, *, watch: bool = False) -> None:
-        kind = socket.SOCK_RAW | socket.SOCK_CLOEXEC
-        self._socket = socket.socket(socket.AF_NETLINK, kind, socket.NETLINK_ROUTE)
+        self._socket = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_CLOEXEC, socket.NETLINK_ROUTE)
         self._socket.setsockopt(_SOL_NETLINK, _NETLINK_CAP_ACK, 1)  # acknowledgements do not repeat the request
         self._socket.settimeout(_TIMEOUT)
         self._running: set[int] = set()

@@ -29,7 +29,6 @@ def open_thread(tid: int) -> int:
 
 
 def supports_thread_pidfds() -> bool:
-    """Return whether this kernel supports PIDFD_THREAD."""
     if features.left_out(features.PIDFD_THREAD):
         return False
     fd = _syscall(NR.pidfd_open, threading.get_native_id(), _THREAD)

@@ -50,7 +50,8 @@ def begin(sock: _socket.socket, peer: _socket.socket) -> None:
 
 def peer_port(sock: _socket.socket) -> int:
     """Return the port of the placeholder's peer. Raises OSError unless it is connecting or connected."""
-    return int.from_bytes(sock.getsockopt(SOL_SOCKET, SO_PEERNAME, 16 if sock.family == AF_INET else 28)[2:4])
+    sockaddr_size = 16 if sock.family == AF_INET else 28
+    return int.from_bytes(sock.getsockopt(SOL_SOCKET, SO_PEERNAME, sockaddr_size)[2:4])  # sin_port
 
 
 def connect(sock: _socket.socket, peer: _socket.socket) -> None:

@@ -29,7 +29,6 @@ class Privileges(NamedTuple):
 
 
 def current() -> Privileges:
-    """Return the privileges of this process."""
     status = dict(line.split(":", 1) for line in read_text("/proc/self/status").splitlines() if ":" in line)
     return Privileges(
         root=os.geteuid() == 0,

@@ -24,7 +24,7 @@ def stat_numbers(process: int | str, *numbers: int) -> list[int]:
     """Return these numeric fields of /proc/PID/stat. Raises OSError if the process has exited."""
     with open(f"/proc/{process}/stat", "rb", buffering=0) as file:
         fields = file.read().rpartition(b")")[2].split()  # field 2, the command name, may contain anything
-    return [int(fields[number - 3]) for number in numbers]
+    return [int(fields[number - 3]) for number in numbers]  # `fields` starts at field 3
 
 
 class Dispositions(NamedTuple):
@@ -34,7 +34,6 @@ class Dispositions(NamedTuple):
     handled: int
 
     def are_default(self, number: int) -> bool:
-        """Return whether this signal is neither ignored nor handled."""
         return not (self.ignored | self.handled) >> number - 1 & 1
 
 
@@ -147,7 +146,6 @@ def same_socket(tid: int, ours: int) -> list[int]:
 
 
 def processes() -> list[int]:
-    """Return the IDs of all visible processes."""
     return [int(name) for name in os.listdir("/proc") if name.isdigit()]
 
 

@@ -17,8 +17,8 @@ from contextlib import contextmanager, suppress
 from appswitch.linux import control_groups, procfs
 
 _PREFIX = "appswitch-net-"
-#: Captures the group's path, the namespace's inode and the virtual IP in /proc/PID/cgroup.
-_MEMBERSHIP_LINE = re.compile(rf"^0::(.*?/{_PREFIX}(\d+)-([^/\n]*))(/|$)".encode(), re.MULTILINE)
+#: The line for such a group in /proc/PID/cgroup.
+_MEMBERSHIP_LINE = re.compile(rf"(?m)^0::(?P<path>.*?/{_PREFIX}(?P<inode>\d+)-(?P<vip>[^/\n]*))(/|$)".encode())
 _RETRIES, _RETRY_DELAY = 5, 0.05
 
 
@@ -31,21 +31,21 @@ def namespace_of(pid: int, host: int | None = None) -> int:
     if inode == (host or procfs.network_namespace(os.getpid())) and (match := _match_membership(pid)):
         # Trust only groups that root owns, because a user who may create groups could forge the name.
         with suppress(OSError):
-            if (own := control_groups.own()) and os.stat(os.fsencode(own.mount) + match[1]).st_uid == 0:
-                return int(match[2])
+            if (own := control_groups.own()) and os.stat(os.fsencode(own.mount) + match["path"]).st_uid == 0:
+                return int(match["inode"])
     return inode
 
 
 def of_group(pid: int) -> int:
     """Return the namespace inode in the name of a process's group, or 0. The group's owner is not checked."""
     match = _match_membership(pid)
-    return int(match[2]) if match else 0
+    return int(match["inode"]) if match else 0
 
 
 def address_of(pid: int) -> str | None:
     """Return the virtual IP in the name of a process's group, or None."""
     match = _match_membership(pid)
-    return match[3].decode(errors="replace") if match else None
+    return match["vip"].decode(errors="replace") if match else None
 
 
 def _match_membership(pid: int) -> re.Match[bytes] | None:

@@ -66,7 +66,6 @@ def _message(
 
 
 def rule_message(rule: RoutingRule, *, delete: bool = False) -> Message:
-    """Build a request that adds or deletes one rule."""
     selectors = attribute(_FRA_DST, rule.destination) + attribute(_FRA_IIFNAME, b"lo\0")
     selectors += attribute(_FRA_IP_PROTO, bytes([socket.IPPROTO_UDP]))
     selectors += attribute(_FRA_DPORT_RANGE, struct.pack("=HH", rule.first, rule.last))

@@ -1,4 +1,7 @@
-"""Wraps seccomp user notification (seccomp_unotify(2)): installs a filter, receives trapped calls and answers them."""
+"""Wraps seccomp user notification (seccomp_unotify(2)): installs a filter, receives trapped calls and answers them.
+
+The `listener` is the filter's descriptor, on which calls arrive. It is negative once the whole program has exited.
+"""
 
 import ctypes
 import errno
@@ -16,19 +19,16 @@ _SET_MODE_FILTER = 1
 FLAG_NEW_LISTENER = 8
 _PR_SET_NO_NEW_PRIVS = 38
 
-_RECV = 0xC0502100
-_SEND = 0xC0182101
-ID_VALID = 0x40082102
-_ADDFD = 0x40182103
-_SET_FLAGS = 0x40082104
+# The ioctls SECCOMP_IOCTL_NOTIF_*, and then their flags (linux/seccomp.h).
+_RECV, _SEND, ID_VALID, _ADDFD, _SET_FLAGS = 0xC0502100, 0xC0182101, 0x40082102, 0x40182103, 0x40082104
 _SYNC_WAKE_UP = 1
 _ADDFD_SETFD = 1
 _ADDFD_SEND = 2
 _CONTINUE = 1
 
 _NOTIFICATION = struct.Struct("QIIiIQ6Q")
-_RESPONSE = struct.Struct("QqiI")
-_ADDFD_REQUEST = struct.Struct("QIIII")
+_RESPONSE = struct.Struct("QqiI")  # call ID, value, negative errno, flags
+_ADDFD_REQUEST = struct.Struct("QIIII")  # call ID, flags, our descriptor, the caller's, its flags
 _ID = struct.Struct("Q")
 _new_tuple = tuple.__new__  # a faster equivalent of Call._make
 # Requests use mutable buffers, because fcntl.ioctl() raises and discards an exception internally when given `bytes`.
@@ -37,8 +37,6 @@ _EMPTY_NOTIFICATION = bytes(_NOTIFICATION.size)
 
 
 class _SockFprog(ctypes.Structure):
-    """struct sock_fprog."""
-
     _fields_ = (("length", ctypes.c_ushort), ("code", ctypes.c_char_p))
 
 
@@ -135,7 +133,7 @@ def proceed(listener: int, call_id: int) -> bool:
 
 def _send(listener: int, call_id: int, value: int, error: int, flags: int) -> bool:
     if listener < 0:
-        return False  # the whole program has exited
+        return False
     _RESPONSE.pack_into(_response, 0, call_id, value, error, flags)
     try:
         fcntl.ioctl(listener, _SEND, _response)

@@ -37,8 +37,8 @@ def _waits_on(tid: int, number: int) -> bool:
 
 def _call_waits_on(tid: int, call: int, arg0: int, arg1: int, number: int) -> bool:
     """Return whether a system call with these first two arguments waits on the descriptor `number`."""
-    if call in _POLLS:
+    if call in _POLLS:  # poll(fds, nfds, …)
         return (number,) in _POLLFD.iter_unpack(procmem.read(tid, arg0, min(arg1, MAX_POLLED) * _POLLFD.size))
-    if call in _SELECTS:
+    if call in _SELECTS:  # select(nfds, readfds, …), where readfds is a bitmap or NULL
         return bool(arg1 and number < arg0 and procmem.read(tid, arg1 + number // 8, 1)[0] >> number % 8 & 1)
     return call in _READS and arg0 & 0xFFFFFFFF == number

@@ -67,7 +67,6 @@ def unix_queues(netlink: socket.socket) -> dict[int, int]:
 
 
 def _is_shut_down(body: bytes) -> bool:
-    """Return whether a unix_diag_msg reports a shutdown for reading."""
     return bool(frames.attributes(body, _UNIX_ANSWER_SIZE).get(_DIAG_SHUTDOWN, b"\0")[0] & _RECEIVE_SHUT)
 
 

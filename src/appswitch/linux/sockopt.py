@@ -1,7 +1,5 @@
 """The numbers of socket options, most of which Python's socket module does not name."""
 
-from __future__ import annotations
-
 #: SOL_SOCKET (asm-generic/socket.h).
 SO_REUSEADDR, SO_ERROR, SO_SNDBUF, SO_RCVBUF, SO_OOBINLINE, SO_PRIORITY = 2, 4, 7, 8, 10, 12
 SO_REUSEPORT, SO_PASSCRED, SO_PEERCRED, SO_RCVLOWAT, SO_RCVTIMEO, SO_BINDTODEVICE = 15, 16, 17, 18, 20, 25

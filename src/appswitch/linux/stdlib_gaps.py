@@ -46,7 +46,6 @@ NAMES: dict[object, dict[str, object]] = {
 
 
 def fill() -> None:
-    """Add the names that are missing, without replacing existing ones."""
     for module, names in NAMES.items():
         for name, value in names.items():
             vars(module).setdefault(name, value)

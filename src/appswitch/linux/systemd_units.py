@@ -62,6 +62,7 @@ def files_of(unit: str, directories: Sequence[str]) -> list[str]:
     prefix, instance, _ = stem.partition("@")
     names = [unit, f"{prefix}@.{kind}"] if instance else [unit]
     main = [path for name in names for directory in directories if os.path.exists(path := f"{directory}/{name}")]
+    # Drop-ins also come from each prefix of the name (a-.service.d for a-b.service), and from the type (service.d).
     names += [f"{prefix[: index + 1]}.{kind}" for index in reversed(range(1, len(prefix))) if prefix[index] == "-"]
     folders = [f"{directory}/{name}.d" for group in (names, [kind]) for directory in directories for name in group]
     drop_ins: dict[str, str] = {}

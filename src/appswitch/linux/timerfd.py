@@ -8,7 +8,7 @@ import time
 
 from appswitch.linux.libc import call
 
-_ITIMERSPEC = struct.Struct("qqqq")
+_ITIMERSPEC = struct.Struct("qqqq")  # the interval and the first expiry, each in seconds and nanoseconds
 
 
 def create() -> int:

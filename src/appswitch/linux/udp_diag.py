@@ -20,8 +20,8 @@ _V6ONLY = 11  # INET_DIAG_SKV6ONLY
 _SOL_NETLINK, _ADD_MEMBERSHIP = 270, 1
 _DESTROY_GROUPS = (2, 4)  # SKNLGRP_INET_UDP_DESTROY, SKNLGRP_INET6_UDP_DESTROY
 
-_REQUEST_HEADER = struct.Struct("=BBBBI")
-_SOCKET_ID = struct.Struct("!HH16s16s")
+_REQUEST_HEADER = struct.Struct("=BBBBI")  # inet_diag_req_v2: family, protocol, extensions, padding, states
+_SOCKET_ID = struct.Struct("!HH16s16s")  # two ports and two addresses; the interface and the cookie follow
 _INTERFACE, _LOOPBACK = struct.Struct("=I"), 1
 _ANY_COOKIE = b"\xff" * 8
 # Offsets in struct inet_diag_msg. Its second byte is the socket's state.
@@ -72,10 +72,10 @@ class UdpDiag:
                 (port,) = struct.unpack_from("!H", body, _PORT_OFFSET)
                 if (interface := _INTERFACE.unpack_from(body, _INTERFACE_OFFSET)[0]) > _LOOPBACK:
                     self._interfaces[port] = interface
-                low, high = struct.unpack_from("=II", body, _COOKIE_OFFSET)
+                cookie_low, cookie_high = struct.unpack_from("=II", body, _COOKIE_OFFSET)
                 address = body[_ADDRESS_OFFSET : _ADDRESS_OFFSET + (4 if family == socket.AF_INET else 16)]
                 dual = family == socket.AF_INET6 and frames.attributes(body, _ATTRIBUTES_OFFSET).get(_V6ONLY) == b"\0"
-                sockets.append(UdpSocket(low | high << 32, address, port, dual, body[1] == _ESTABLISHED))
+                sockets.append(UdpSocket(cookie_low | cookie_high << 32, address, port, dual, body[1] == _ESTABLISHED))
         return sockets
 
     def watch_destruction(self) -> None:

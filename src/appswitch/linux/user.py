@@ -6,6 +6,7 @@ import grp
 import os
 import pwd
 from collections.abc import Mapping
+from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import libc
@@ -62,10 +63,8 @@ def environment(user: UserAccount, inherited: Mapping[bytes, bytes]) -> dict[byt
 
 def _passwd(name_or_id: str) -> pwd.struct_passwd | None:
     """Return the user's passwd entry, or None. A name takes precedence over a number, as in chown(1)."""
-    try:
+    with suppress(KeyError, ValueError):  # ValueError is for a NUL byte
         return pwd.getpwnam(name_or_id)
-    except (KeyError, ValueError):  # ValueError is for a NUL byte
-        pass
     try:
         return pwd.getpwuid(int(name_or_id)) if _is_number(name_or_id) else None
     except KeyError:

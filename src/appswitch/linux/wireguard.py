@@ -26,7 +26,7 @@ OVERHEAD = 80
 USERSPACE = "wireguard-go"
 _PACKAGES = {"wg": "wireguard-tools", "ip": "iproute2", "nft": "nftables", USERSPACE: USERSPACE}
 _TIMEOUT = 10.0
-_FALLBACK_METRIC = "65000"
+_FALLBACK_METRIC = "65000"  # of the `unreachable` route that applies while the device has none
 _SIOCGIFFLAGS, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8921, 0x1 | 0x40
 _NETLINK_NETFILTER, _NFT_GETTABLE, _NFTA_TABLE_NAME, _NFPROTO_IPV4 = 12, 10 << 8 | 1, 1, 2
 #: These rules keep the tunnel's range in the tunnel: Linux accepts packets for a local address on any interface, and

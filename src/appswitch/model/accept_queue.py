@@ -31,7 +31,8 @@ class AcceptQueue(NamedTuple):
         # Accepts are not counted if the listener was passed to another worker's program, so a shorter queue counts too.
         taken = max(accepts - self.accepts, self.length - length)
         moved_at = now if taken or not self.length else self.moved_at
-        slow_until = now + SLOW_FOR if 0 < taken < self.length else self.slow_until
+        is_slow = 0 < taken < self.length  # it accepts, but some of the last sample's connections still wait
+        slow_until = now + SLOW_FOR if is_slow else self.slow_until
         state = STALLED if now - moved_at >= STALLED_AFTER else SLOW if now < slow_until else UP
         return AcceptQueue(state, length, accepts, moved_at, slow_until)
 

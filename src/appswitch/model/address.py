@@ -25,7 +25,6 @@ def pack(text: str) -> bytes:
 
 
 def unpack(address: bytes) -> str:
-    """Convert a 16-byte address to its usual text."""
     if address.startswith(MAPPED):
         return inet_ntop(AF_INET, address[12:])
     return inet_ntop(AF_INET6, address)

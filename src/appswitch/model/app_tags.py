@@ -73,7 +73,6 @@ def file_digests(tags: Tags) -> set[str]:
 
 
 def from_different_files(one: Tags, other: Tags) -> bool:
-    """Return whether two programs belong to different application files."""
     return bool(file_digests(one) and file_digests(other)) and file_digests(one) != file_digests(other)
 
 

@@ -53,9 +53,7 @@ def of_program(number: int, before: _Record, after: _Record) -> list[Event]:
 
 def of_host(name: str, before: _Record, after: _Record) -> list[Event]:
     was_member, is_member = (record is not None and record["state"] not in _GONE_STATES for record in (before, after))
-    old, new = (
-        host and f"{host['state']}, at {host['address']}, version {host['version']}" for host in (before, after)
-    )
+    old, new = (row and f"{row['state']}, at {row['address']}, version {row['version']}" for row in (before, after))
     if old == new or not (was_member or is_member):
         return []
     return [Event(HOST, _action(was_member, is_member), name, str(new or "forgotten"))]

@@ -35,7 +35,8 @@ class HealthState(NamedTuple):
     def after(self, check: Check, *, passed: bool) -> HealthState:
         """Return the health after one more result."""
         streak = max(self.streak, 0) + 1 if passed else min(self.streak, 0) - 1
-        if streak >= (1 if self.state == STARTING else check.successes):
+        passes_needed = 1 if self.state == STARTING else check.successes
+        if streak >= passes_needed:
             return HealthState(UP, streak)
         return HealthState(UNHEALTHY if -streak >= check.failures else self.state, streak)
 

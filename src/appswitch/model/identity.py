@@ -1,7 +1,4 @@
-"""A program's identity (name, virtual IP, tags and user), and the validation of names, addresses and tags.
-
-`virtual_ip.py` assigns the virtual IP.
-"""
+"""A program's identity (name, virtual IP, tags and user), and the validation of names, addresses and tags."""
 
 from __future__ import annotations
 
@@ -67,7 +64,6 @@ class Identity:
 
     @property
     def name_or_address(self) -> str:
-        """The name or address that clients connect to."""
         return self.name or unpack(self.vip)
 
     @property

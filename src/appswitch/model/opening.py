@@ -74,7 +74,7 @@ def best_listeners(rows: Iterable[Service], client: bytes) -> list[Service]:
         return row.accepts(loopback_like(client)), row.bound != row.vip, row.specificity
 
     ranked = [(rank(row), row) for row in rows]
-    best = {row.program: value for value, row in sorted(ranked, key=lambda pair: pair[0])}
+    best = {row.program: value for value, row in sorted(ranked, key=lambda pair: pair[0])}  # the last one wins
     return [row for value, row in ranked if value == best[row.program]]
 
 

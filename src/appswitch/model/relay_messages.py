@@ -63,7 +63,6 @@ def encode(message: Message) -> bytes:
 
 
 def decode(datagram: bytes) -> Message | None:
-    """Return the message in a datagram, or None if it is not valid."""
     for message, (kind, fields) in _FORMATS.items():
         if datagram.startswith(kind) and len(datagram) == len(kind) + fields.size:
             return message(*fields.unpack_from(datagram, len(kind)))

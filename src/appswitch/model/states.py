@@ -37,15 +37,16 @@ CHECK, DRAIN = "check", "drain"
 GATEWAY4, GATEWAY6 = "gateway 4", "gateway 6"
 #: Used in place of a program's number to mark all programs of this host, including future ones.
 HOST = 0
-DEFAULT_GRACE = 15.0
+DEFAULT_GRACE = 15.0  # seconds
 
 
 class Mark(NamedTuple):
     """The state that one cause imposes. The fields after `detail` apply to a program that is being stopped.
 
     Its connections are awaited until `until` (monotonic clock). With `signal`, it then gets SIGTERM, and has `grace`
-    seconds, until `overdue_at`, to stop its own children. `original` and `signalled` list processes, so that the stop
-    resumes after a restart. `refusing` means that its ports for other hosts accept no more connections.
+    seconds, until `overdue_at`, to stop its own children. So that the stop resumes after a restart, `original` lists
+    its processes at that SIGTERM, and `signalled` those that have got one.
+    `refusing` means that its ports for other hosts accept no more connections.
     """
 
     state: str

@@ -31,9 +31,12 @@ def port_beside(gossip_port: int) -> int:
 def free_address(key: bytes, taken: Container[str]) -> str:
     """Return an unused address. It is derived from the host's key, so partitioned admins rarely choose the same."""
     number = int.from_bytes(key)
-    while (address := _PREFIX + ".".join(map(str, (1 + number % _HOST_COUNT).to_bytes(3)))) in taken:
+    while True:
+        last_octets = (1 + number % _HOST_COUNT).to_bytes(3)
+        address = _PREFIX + ".".join(map(str, last_octets))
+        if address not in taken:
+            return address
         number += 1
-    return address
 
 
 def host_bytes(address: str) -> bytes:

@@ -18,8 +18,6 @@ _SIZES = {1: 0x10, 2: 0x08, 4: 0x00, 8: 0x18}
 
 
 class Register(NamedTuple):
-    """One of the eleven 64-bit registers."""
-
     number: int
 
 
@@ -96,7 +94,6 @@ class Assembler:
         return b"".join(out)
 
     def _emit_with_operand(self, code: int, destination: Register, operand: Register | int, offset: int | str) -> None:
-        """Emit an instruction whose second operand is either a register or an immediate value."""
         if isinstance(operand, Register):
             self._emit(code | _REGISTER, destination.number | operand.number << 4, offset)
         else:

@@ -67,7 +67,6 @@ class FilterAssembler:
         self._code.append((_RET, 0, 0, action))
 
     def fail(self, errno: int) -> None:
-        """Make the system call fail with this errno."""
         self.ret(ERRNO | errno)
 
     def assemble(self) -> bytes:

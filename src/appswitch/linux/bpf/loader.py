@@ -25,10 +25,10 @@ def read_object(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
     """
     start, count, names_index = struct.unpack_from("<40xQ12xHH", elf)  # Elf64_Ehdr: e_shoff, e_shnum, e_shstrndx
     headers = list(struct.iter_unpack("<I20xQQ24x", elf[start : start + 64 * count]))  # Elf64_Shdr: name, offset, size
+    _, names_start, _ = headers[names_index]
 
     def string(offset: int) -> str:
-        position = headers[names_index][1] + offset
-        return elf[position : elf.index(b"\0", position)].decode()
+        return elf[names_start + offset : elf.index(b"\0", names_start + offset)].decode()
 
     sections = {string(name): elf[offset : offset + size] for name, offset, size in headers}
     symbols = [string(name) for (name,) in struct.iter_unpack("<I20x", sections[".symtab"])]
@@ -36,7 +36,7 @@ def read_object(elf: bytes, maps: Mapping[str, int]) -> dict[str, bytes]:
     for name in (name for name in sections if name.startswith(_SECTION_PREFIX)):
         code = bytearray(sections[name])
         for offset, symbol in struct.iter_unpack("<Q4xI", sections.get(f".rel{name}", b"")):  # Elf64_Rel
-            code[offset + 1] |= _PSEUDO_MAP_FD
+            code[offset + 1] |= _PSEUDO_MAP_FD  # in struct bpf_insn: src_reg, and then imm at offset 4
             struct.pack_into("<i", code, offset + 4, maps[symbols[symbol]])
         programs[name.removeprefix(_SECTION_PREFIX)] = bytes(code)
     return programs

@@ -42,7 +42,7 @@ class BpfMap:
             return cls(bpf(_CREATE, attributes), spec)
         btf = _load_btf(spec.value_size // 4)
         try:
-            return cls(bpf(_CREATE, attributes + struct.pack("=III", btf, 1, 2)), spec)
+            return cls(bpf(_CREATE, attributes + struct.pack("=III", btf, 1, 2)), spec)  # key and value types
         finally:
             os.close(btf)
 
@@ -101,9 +101,11 @@ class Doorbell:
 
 def _load_btf(count: int) -> int:
     """Load the type information that socket storage needs. Type 1 is an int, and type 2 an array of `count` ints."""
-    integer, array = struct.pack("=4I", 1, 1 << 24, 4, 32), struct.pack("=6I", 0, 3 << 24, 0, 1, 1, count)
+    integer = struct.pack("=4I", 1, 1 << 24, 4, 32)  # linux/btf.h: name offset, BTF_KIND_INT, bytes, bits
+    array = struct.pack("=6I", 0, 3 << 24, 0, 1, 1, count)  # no name, BTF_KIND_ARRAY, 0, element and index type, length
     types, names = integer + array, b"\0int\0"
-    data = to_buffer(struct.pack("=HBB5I", 0xEB9F, 1, 0, 24, 0, len(types), len(types), len(names)) + types + names)
+    header = struct.pack("=HBB5I", 0xEB9F, 1, 0, 24, 0, len(types), len(types), len(names))  # struct btf_header
+    data = to_buffer(header + types + names)
     return bpf(_BTF_LOAD, struct.pack("=Q8xI", ctypes.addressof(data), len(data)))
 
 

@@ -29,7 +29,8 @@ class Sandbox(NamedTuple):
     """A sandbox as all hosts know it. `host` is "" for this host.
 
     `id` is the cookie of its namespace. `name`, `vip` and `tags` are the identity of its first container. `programs`
-    are its containers without their execs, and `aliases` their unscoped names. `Container` explains the other fields.
+    are its containers without their execs, and `aliases` their unscoped names. With `private`, it shares its loopback
+    with no other. `plain` means that it has no `appswitch.*` label, and `owner` is its pod or Compose project.
     """
 
     id: int

@@ -59,16 +59,16 @@ def tags(before: Tags, container: Container, pod: PodFacts | None) -> Retagged:
         networks = container.attachments
         is_internal = container.plain and not container.in_pod and all(attached.internal for attached in networks)
         network_state = [(ACCESS, INTERNAL if is_internal else container.access), *network_tags(networks)]
-    retained = [pair for pair in before if pair[0] not in (ACCESS, NETWORK)] if container.access else list(before)
+    retained = [(key, value) for key, value in before if not (container.access and key in (ACCESS, NETWORK))]
     if pod is None:
         return Retagged(_checked([*retained, *network_state]), [])
-    retained = [pair for pair in retained if pair[0] != SERVICE_ACCOUNT and not pair[0].startswith(LABEL)]
+    retained = [(key, value) for key, value in retained if key != SERVICE_ACCOUNT and not key.startswith(LABEL)]
     result, dropped = _checked([*retained, *network_state]), []
-    for pair in sorted(pod.tags, key=lambda pair: pair[0] != SERVICE_ACCOUNT):
+    for key, value in sorted(pod.tags, key=lambda pair: pair[0] != SERVICE_ACCOUNT):  # the service account first
         try:
-            result = _checked([*result, pair] if engine_tags.is_reserved(pair[0]) else result)
+            result = _checked([*result, (key, value)] if engine_tags.is_reserved(key) else result)
         except Refusal:
-            dropped.append(pair[0])
+            dropped.append(key)
     return Retagged(result, dropped)
 
 

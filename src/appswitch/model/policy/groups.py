@@ -68,9 +68,8 @@ def check(client: Tags, service: Tags) -> Verdict:
         return Verdict(False, f"service has group {_join(service_groups)}, client has none")
     if not service_groups:
         return Verdict(False, f"client has group {_join(client_groups)}, service has none")
-    return Verdict(
-        False, f"client group {_join(client_groups)} and service group {_join(service_groups)} share no value"
-    )
+    reason = f"client group {_join(client_groups)} and service group {_join(service_groups)} share no value"
+    return Verdict(False, reason)
 
 
 def _join(values: frozenset[str]) -> str:

@@ -50,7 +50,8 @@ def undrained(rows: Iterable[Service], is_pinned: Callable[[Service], bool]) -> 
 
 def endpoint(row: Service) -> str:
     """Return the address and port at which other hosts reach the instance, as `failed_peers` lists them."""
-    return f"{row.real[0]} {row.real[1]}"
+    address, port = row.real
+    return f"{address} {port}"
 
 
 def order(
@@ -102,7 +103,8 @@ def period(instances: Sequence[Service]) -> int:
     tiers: dict[tuple[bool, bool], list[int]] = {}
     for row in rows:
         tiers.setdefault((row.state == STALLED, row.remote and chosen in _LOCAL_FIRST), []).append(row.weight or 1)
-    return math.lcm(*(shares(tuple(weights))[0][-1] for weights in tiers.values()))
+    rounds = (shares(tuple(weights)) for weights in tiers.values())
+    return math.lcm(*(bounds[-1] for bounds, _ in rounds))  # the last bound is the length of a tier's round
 
 
 def preferred(instances: Sequence[Service]) -> list[Service]:

@@ -39,8 +39,6 @@ class Translate:
 
 
 class Choice(NamedTuple):
-    """An endpoint, and the decision for a connect to its address."""
-
     address: bytes
     port: int
     decision: Decision

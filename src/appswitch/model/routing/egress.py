@@ -26,7 +26,8 @@ class Virtual:
         self._is_routed = is_routed
 
     def __contains__(self, address: bytes) -> bool:
-        if vip_behind(address) != address or _within(address, self._link_local):
+        is_ipv6_alias = vip_behind(address) != address  # of an IPv4 virtual IP
+        if is_ipv6_alias or _within(address, self._link_local):
             return True
         return _within(address, self._range) and not self._is_routed(address[len(MAPPED) :])
 

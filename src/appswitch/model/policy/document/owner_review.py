@@ -18,8 +18,6 @@ from appswitch.text.similar import similar_names
 
 
 class DeniedClaim(NamedTuple):
-    """A running program whose claim the owners would deny, and that denial."""
-
     party: Party
     denial: Verdict
 

@@ -44,8 +44,6 @@ TomlTable = dict[str, Any]
 
 
 class Problem(NamedTuple):
-    """An error or a warning at a position in a policy's text."""
-
     line: int
     column: int
     text: str

@@ -22,8 +22,6 @@ T = TypeVar("T")
 
 
 class PolicyQuery(NamedTuple):
-    """A connection for a policy to judge."""
-
     client: Party
     server: Party
     port: int

@@ -29,8 +29,6 @@ class FlowEnd(NamedTuple):
 
 
 class ObservedFlow(NamedTuple):
-    """A kind of connection that was observed, with its verdict."""
-
     client: FlowEnd
     server: FlowEnd
     port: int

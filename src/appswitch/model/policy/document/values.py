@@ -49,12 +49,13 @@ def flag(value: object) -> bool:
 
 def name(value: object) -> str:
     pattern = text(value).lower()
-    application, part = app_tags.split(re.sub(r"[*?]", "x", pattern))
+    example = re.sub(r"[*?]", "x", pattern)  # a name of the same length that the pattern matches
+    application, part = app_tags.split(example)
     if part is not None and not part.isdecimal():  # with digits it is more likely a network
         form = f'{{ name = "{pattern[: len(application)]}", tag = "{app_tags.PART}={pattern}" }}'
         raise ValueError(f"{format_value(value)} is a part of an application, not a name: select it as {form}")
     try:
-        return pattern[: len(check_name(re.sub(r"[*?]", "x", pattern)))]
+        return pattern[: len(check_name(example))]  # without a trailing dot or `.appswitch`
     except Refusal:
         raise ValueError(
             f'{format_value(value)} is not a name or pattern such as "web-*": addresses go under ip, ports under '
