@@ -7,7 +7,6 @@ if _signal.getsignal(_signal.SIGINT) is _signal.default_int_handler:
 
 
 def main() -> int:
-    """Run the command line, and return the exit code."""
     import gc
     import sys
 

@@ -234,7 +234,6 @@ def _read_stream(response: HTTPResponse) -> Generator[Any, None, None]:
 
 @contextmanager
 def _as_api_errors() -> Iterator[None]:
-    """Convert socket and HTTP errors to ApiError."""
     try:
         yield
     except (OSError, HTTPException) as error:

@@ -18,10 +18,7 @@ _MAX_ATTEMPTS = 3
 
 
 def connect_switch(values: Values, *, own: bool = False) -> client.ControlConnection:
-    """Connect to the switch that the command line selects. Raises SwitchError if none is up.
-
-    With `own`, do not fall back to root's switch when the user has none.
-    """
+    """Connect to the selected switch. Raises SwitchError if none is up. With `own`, never fall back to root's."""
     uid, option = os.geteuid(), values.one("--run-dir")
     run_dir = client.run_dir_for(option, os.environ, uid)
     connection = client.connect(run_dir, uid=uid) if own else client.find(option, os.environ, uid)

@@ -20,6 +20,7 @@ from appswitch.control import paths
 from appswitch.linux import control_groups
 
 _LINGER_DIR = "/var/lib/systemd/linger"
+#: The resource limits that the switch must not inherit.
 _LIMITS = (resource.RLIMIT_CPU, resource.RLIMIT_FSIZE, resource.RLIMIT_AS, resource.RLIMIT_DATA)
 _UNIT_WARNING = (
     "the switch was started within {unit} and stops with it, which leaves its programs without network: run "
@@ -83,7 +84,7 @@ def _run(
 def _reset_limits() -> None:
     """Lift the caller's resource limits, niceness and OOM score as far as permitted, so the switch is free of them."""
     for kind in _LIMITS:
-        for limit in (resource.RLIM_INFINITY, resource.getrlimit(kind)[1]):
+        for limit in (resource.RLIM_INFINITY, resource.getrlimit(kind)[1]):  # unlimited, or else the hard limit
             with suppress(OSError, ValueError):
                 resource.setrlimit(kind, (limit, limit))
                 break

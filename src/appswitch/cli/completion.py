@@ -66,7 +66,8 @@ def complete(args: list[str]) -> list[str]:
     `args` are the words after `appswitch`. The last one is being completed.
     """
     *before, last = args
-    matches, live = Candidates(COMMANDS if before in ([], ["help"]) else {}), set[str]()
+    matches = Candidates(COMMANDS if before in ([], ["help"]) else {})
+    live: set[str] = set()
     if before and before[0] in COMMANDS:
         matches, values = _find_candidates(import_module(f"{__package__}.{before[0]}").COMMAND, before[1:], last)
         if matches.kind in (FILES, PROGRAMS):
@@ -115,16 +116,17 @@ def _for_option(option: Option) -> Candidates:
 
 
 def _for_argument(command: Command, before: list[str]) -> Candidates:
-    """Return the candidates for the next positional argument, from a usage line such as `list | use NAME`.
+    """Return the candidates for the positional argument that follows the arguments `before`.
 
-    The command's details may list each form in full, indented. Otherwise a bare subcommand is assumed to take the
-    placeholders of the last form.
+    A form is one way to call the command, as a list of words: the usage `list | use NAME` has two. The help text may
+    spell them out in indented lines. Otherwise a bare subcommand is assumed to take the last form's placeholders.
     """
     forms = [re.sub(r"\[(OPTIONS|--)\]", "", form).split() for form in command.usage.split(" | ")]
     if not before and len(forms) > 1:
         return Candidates({form[0]: "" for form in forms})
-    listed = [line.strip().split("  ")[0].split() for line in command.details.splitlines() if line.startswith(" ")]
-    matching = [form for form in listed + forms if form[:1] == before[:1] and (form[1:] or form in listed)]
+    indented_lines = [line.strip() for line in command.details.splitlines() if line.startswith(" ")]
+    full_forms = [line.split("  ")[0].split() for line in indented_lines]  # a description follows after two spaces
+    matching = [form for form in full_forms + forms if form[:1] == before[:1] and (len(form) > 1 or form in full_forms)]
     form = matching[0] if matching and len(forms) > 1 else forms[-1]
     if len(before) < len(form) and not form[len(before)].endswith("..."):
         return _for_placeholder(form[len(before)], command.name)

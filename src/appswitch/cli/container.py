@@ -1,7 +1,6 @@
 """`appswitch container`: registers AppSwitch's OCI runtime with a container engine, or unregisters it.
 
-The runtime wraps runc, and starts containers under the switch. This command installs its files, edits the engine's
-settings, and prints the difference.
+The runtime wraps runc, and starts containers under the switch, the per-host daemon.
 """
 
 from __future__ import annotations
@@ -54,7 +53,8 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
     except ValueError as error:
         raise SwitchError(f"{file} cannot be changed ({error}): fix it, then try again") from None
     # An existing installation keeps its naming mode (scoped or flat), even if the runtime moves to another folder.
-    existing = next(filter(install.is_installed, [folder, *([Path(previous).parent] if previous else [])]), None)
+    folders = [folder, Path(previous).parent] if previous else [folder]
+    existing = next(filter(install.is_installed, folders), None)
     scoped = _wants_scoped_names(values, existing)
     contents = _runtime_files(values, folder, scoped=scoped) if adding else {}
     if not values.flag("--dry-run"):
@@ -94,7 +94,7 @@ def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, 
     runc = shutil.which(runc_option or "runc", path=path) or shutil.which(runc_option or "crun", path=path)
     if runc is None or os.path.basename(runc) == install.RUNTIME:
         raise SwitchError("runc is not found: install it or crun, or give its path with --runc")
-    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, 0)
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
     paths.check_path(run_dir)
     try:
         client.require(run_dir, {"containers": "containers"})

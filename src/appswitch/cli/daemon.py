@@ -53,12 +53,15 @@ def main(values: Values) -> int:
     threading.Thread(target=_wait_for_exit, args=(lock, wakeup_fd), daemon=True).start()
     _notify(notify_socket, f"READY=1\nSTATUS={status}")
     [signum] = os.read(signal_pipe, 1)
-    if signum == _SWITCH_EXITED and (reason := last_failure.read(run_dir)):
-        log = run_dir.log if paths.is_lock(run_dir, lock) else run_dir.last_log
-        raise SwitchError(f"the switch stopped because {reason}: see {log}")
-    if signum == _SWITCH_EXITED and paths.is_lock(run_dir, lock):
-        raise SwitchError(f"the switch was killed: see {run_dir.log}, and restart its programs")
-    return 0 if signum in (_RESTART_SIGNAL, _SWITCH_EXITED) else _run_appswitch(run_dir, "down", "--force")
+    if signum == _SWITCH_EXITED:
+        run_dir_remains = paths.is_lock(run_dir, lock)  # a clean stop removes it
+        if reason := last_failure.read(run_dir):
+            log = run_dir.log if run_dir_remains else run_dir.last_log
+            raise SwitchError(f"the switch stopped because {reason}: see {log}")
+        if run_dir_remains:
+            raise SwitchError(f"the switch was killed: see {run_dir.log}, and restart its programs")
+        return 0
+    return 0 if signum == _RESTART_SIGNAL else _run_appswitch(run_dir, "down", "--force")
 
 
 def _start(values: Values, run_dir: RunDir) -> str:
@@ -66,7 +69,7 @@ def _start(values: Values, run_dir: RunDir) -> str:
     config = collect(values, os.environ, os.geteuid())
     given = {setting.key: texts for setting, texts in config.given.items()}
     digest, digest_file = hashlib.sha256(repr(given).encode()).hexdigest(), Path(run_dir.state, "settings-digest")
-    # The file is missing if this command did not start the switch.
+    # The digest shows whether the settings have changed. Its file is missing if this command did not start the switch.
     unchanged = digest_file.exists() and digest_file.read_text() == digest
     outdated = not unchanged and not _stop_if_unused(run_dir)
     if _run_appswitch(run_dir, "up", "--upgrade", *_up_options(run_dir)) != 0:

@@ -17,8 +17,8 @@ def _rule_cell(row: Row) -> str:
 
 _COLUMNS = Columns(
     "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
-    "PROGRAM DESTINATION",
-    {"TIME": lambda row: local_time(row["time"]), "RULE": _rule_cell},
+    droppable="PROGRAM DESTINATION",
+    computed={"TIME": lambda row: local_time(row["time"]), "RULE": _rule_cell},
 )
 
 

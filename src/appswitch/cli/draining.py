@@ -116,8 +116,7 @@ def main(action: str, values: Values) -> int:
 
 
 def _control_request(request: DrainRequest) -> Drain:
-    action, name, programs, pid, seconds, grace = request
-    return Drain(action=action, name=name, programs=programs, pid=pid, seconds=seconds, grace=grace, list_skipped=True)
+    return Drain(**request._asdict(), list_skipped=True)
 
 
 def _parse_request(values: Values, action: str, seconds: float) -> DrainRequest:

@@ -18,7 +18,7 @@ def main(values: Values) -> int:
     cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.args[0]}
     result = ask_own(values, JoinCluster(cluster=cluster))
     message = f"This host is {result['name']} in the cluster {result['label']}."
-    return print_status(" ".join([message, *filter(None, [result.get("remark")])]))
+    return print_status(f"{message} {result['remark']}" if result.get("remark") else message)
 
 
 COMMAND = Command(

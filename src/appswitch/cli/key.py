@@ -13,15 +13,13 @@ from appswitch.control.requests import ManageKeys
 #: The valid numbers of arguments of each subcommand.
 _ARG_COUNTS = {"list": [0], "add": [0, 1], "use": [1], "remove": [1]}
 _FORCE = Option("--force", help="use or remove a key even if some hosts are not ready; they will need a new token")
-#: This argument reads the key from standard input, so that it does not appear in the process list.
-_STDIN = "-"
 
 
 def main(values: Values) -> int:
     action, *args = values.args or [""]
     if action not in _ARG_COUNTS or len(args) not in _ARG_COUNTS[action]:
         raise UsageError("missing subcommand: list, add [KEY], use NAME or remove NAME")
-    if args == [_STDIN]:
+    if args == ["-"]:  # read the key from standard input, so that it does not appear in the process list
         args = [sys.stdin.readline()]
     keys = ask_own(values, ManageKeys(action=action, key=args[0] if args else None, force=values.flag("--force")))
     code = report(values, keys, ("KEY", "DOES", "USED", "HOSTS", "MISSING"), [_row(key) for key in keys])
@@ -34,7 +32,8 @@ def main(values: Values) -> int:
 def _row(key: Row) -> tuple[object, ...]:
     missing = [f"{host['host']} ({host['state']})" for host in key["missing"]]
     purpose = "encrypt, decrypt" if key["primary"] else "decrypt"
-    usage = f"{100 * key['worn']:.0f} %" if "worn" in key else None  # version 0.1.0 does not report key usage
+    # "worn" is the used fraction of the packets that one key may encrypt. Version 0.1.0 does not report it.
+    usage = f"{100 * key['worn']:.0f} %" if "worn" in key else None
     return (key["key"], purpose, usage, f"{key['hosts']}/{key['of']}", missing)
 
 

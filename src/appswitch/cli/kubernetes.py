@@ -44,7 +44,7 @@ def _run_agent(values: Values) -> int:
         ) from None
     logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
     signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
-    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, 0)
+    run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
     server, name = api.Api(node, values.one("--kubeconfig")), None
     with suppress(SwitchError):  # if the node's name is too long, the switch chooses a host name
         name = host_name(node)

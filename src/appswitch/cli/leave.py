@@ -11,8 +11,6 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import LeaveCluster
 from appswitch.switch import membership, trust_file
 
-_FORCE = Option("--force", help="leave even if this host is an admin, and so delete its copy of the authority")
-
 
 def main(values: Values) -> int:
     uid = os.geteuid()
@@ -25,7 +23,7 @@ def main(values: Values) -> int:
     membership_file = membership.file_path(run_dir, os.environ, uid)
     if not values.flag("--force"):
         trust_file.check_removable(membership_file)
-    if membership.remove(membership_file) | trust_file.remove(membership_file):
+    if membership.remove(membership_file) | trust_file.remove(membership_file):  # not `or`: both must run
         return print_status("The saved membership was removed: the next switch will not join a cluster.")
     raise SwitchError(f"no switch is up in {run_dir}, and no cluster membership is saved there")
 
@@ -35,7 +33,7 @@ COMMAND = Command(
     "[OPTIONS]",
     "Leave the cluster, and remove the saved membership. Programs keep running, but cannot reach other hosts' "
     "programs.",
-    (_FORCE, RUN_DIR),
+    (Option("--force", help="leave even if this host is an admin, and so delete its copy of the authority"), RUN_DIR),
     main,
     """
 `appswitch down` also leaves the cluster, but the next `appswitch up` rejoins it.

@@ -35,7 +35,7 @@ OPTIONS = (
     OUTPUT,
     RUN_DIR,
 )
-#: Cell functions that show a part of an application as `shop/api`, and hide the tags that mark it as a part.
+#: Cell functions that name a part (an entry of an application file) as `shop/api`, and hide the tags that mark it.
 PART_CELLS: Cells = {"NAME": app_tags.row_label, "TAGS": app_tags.visible_tags}
 #: The columns in which a filter for `shop` also matches `shop/api`.
 _LABEL_COLUMNS = "NAME", "PEER_NAME", "CLIENT", "SERVICE"
@@ -107,7 +107,8 @@ def row_filter(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool
         name = next((name for name in names if name in (column, column + "s")), None)
         if name is None:
             raise UsageError(f"--filter supports {either(names)}, not {column!r}{suggestion(column, names)}")
-        conditions.setdefault((name.upper(), not key.endswith("!")), []).append(pattern.strip("'\"") or "-")
+        must_match = not key.endswith("!")
+        conditions.setdefault((name.upper(), must_match), []).append(pattern.strip("'\"") or "-")  # "-": an empty cell
 
     def cell_matches(row: Row, name: str, patterns: list[str]) -> bool:
         cell = row["tags"] if name == "TAGS" else columns.cell(row, name)  # includes the tags that tables hide
@@ -122,7 +123,7 @@ def row_filter(columns: Columns, filters: Sequence[str]) -> Callable[[Row], bool
 def pause(seconds: float) -> bool:
     """Sleep for `seconds`. Return False immediately if the reader of standard output goes away."""
     poll = select.poll()
-    poll.register(1, 0)
+    poll.register(1, 0)  # poll(2) reports a closed pipe even if no event is requested
     return not poll.poll(seconds * 1000)
 
 
@@ -144,9 +145,9 @@ def show(values: Values, columns: Columns, fetch: Callable[[], list[Row]], probl
     previous = None
     while True:
         rows, code = list(filter(is_selected, fetch())), 0
-        without_age = [row | {"since_s": None} for row in rows]
+        without_age = [row | {"since_s": None} for row in rows]  # growing older does not count as a change
         if os.isatty(1) and not as_json:
-            code = print_result(_CLEAR_SCREEN + _fit_screen(render(rows)))
+            code = print_result(_CLEAR_SCREEN + _truncate_to_screen_height(render(rows)))
         elif without_age != previous:
             code = print_result(render(rows) + ("" if as_json else "\n"))
         previous = without_age
@@ -154,8 +155,7 @@ def show(values: Values, columns: Columns, fetch: Callable[[], list[Row]], probl
             return code
 
 
-def _fit_screen(text: str) -> str:
-    """Truncate the text to the terminal's height."""
+def _truncate_to_screen_height(text: str) -> str:
     lines, max_lines = text.splitlines(), os.get_terminal_size(1).lines - 2
     if max_lines > 0 and len(lines) > max_lines + 1:
         lines[max_lines:] = [f"… and {len(lines) - max_lines} more lines: use --filter"]
@@ -182,7 +182,8 @@ def parse_choices(values: Values, option: str, choices: Sequence[str]) -> list[s
 
 def show_history(values: Values, columns: Columns, request: HistoryQuery) -> int:
     """Run a history query and print its entries. With --follow, continue from the reply's cursor until interrupted."""
-    kind, since, as_json = request.op, values.one("--since"), values.one("--output") == "json"
+    kind = request.op  # "flows" or "events", which is also the key of the entries in a reply
+    since, as_json = values.one("--since"), values.one("--output") == "json"
     limit = parse_last(values, DEFAULT_LIMIT if since is None else MAX_LIMIT)
     seconds = None if since is None else values.seconds("--since", 0, _MAX_SINCE)
     reply = ask(values, request | HistoryQuery(seconds=seconds, limit=limit))

@@ -1,7 +1,4 @@
-"""The entry point of `appswitch`: imports the command's module, runs it, and reports any failure in one line.
-
-It also has the functions with which all commands print results, errors and warnings.
-"""
+"""The entry point of `appswitch`, which runs a command and reports any failure, and the commands' print functions."""
 
 from __future__ import annotations
 
@@ -198,7 +195,6 @@ def print_stderr(message: str, exit_code: int = 0) -> int:
 
 
 def warn(message: str) -> None:
-    """Print a warning to standard error."""
     print_stderr(diagnostics.warning(message))
 
 

@@ -10,7 +10,6 @@ from appswitch.cli.output import Row, age_since, printable, report
 from appswitch.control.requests import ListMembers, ManageTrust
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
-_FORCE = Option("--force", help="remove a host even if it is an admin")
 
 
 def main(values: Values) -> int:
@@ -73,7 +72,7 @@ COMMAND = Command(
     "members",
     "[remove NAME] [OPTIONS]",
     "List the cluster's hosts as this one sees them: alive, suspect (not answering), failed or left.",
-    (_FORCE, OUTPUT, RUN_DIR),
+    (Option("--force", help="remove a host even if it is an admin"), OUTPUT, RUN_DIR),
     main,
     """
 `remove` expels a host from a secure cluster, and needs an admin host. It revokes the token that the host joined with,

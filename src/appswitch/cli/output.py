@@ -68,7 +68,7 @@ def fitted_table(
 def _fit_columns(
     header: Sequence[str], widths: Sequence[int], droppable: Sequence[str], width: int | None
 ) -> dict[int, int]:
-    """Return the width of each column that remains, by its index."""
+    """Return the width of each remaining column by its index, after dropping and then narrowing columns to fit."""
     sizes, last = dict(enumerate(widths)), len(header) - 1
     if width is None:
         return sizes
@@ -84,7 +84,9 @@ def _fit_columns(
             sizes[widest] -= 1
         else:
             break
-    return sizes | {last: widths[last]} if elastic and last in sizes else sizes
+    if elastic and last in sizes:
+        sizes[last] = widths[last]
+    return sizes
 
 
 def _truncate(row: Sequence[str], sizes: dict[int, int]) -> list[str]:

@@ -25,9 +25,9 @@ _PROGRAM_COLUMNS = Columns(
     },
     defaults=(("GENERATOR", "seccomp"),),
 )
-_PROBLEM_COLUMNS = Columns("ID PID PROBLEM", "", {"PROBLEM": lambda row: row.get("problem")})
+_PROBLEM_COLUMNS = Columns("ID PID PROBLEM", droppable="", computed={"PROBLEM": lambda row: row.get("problem")})
 _PORT_COLUMNS = Columns(
-    "PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", "BOUND VIP USER PUBLISHED", PART_CELLS
+    "PORT PROTOCOL PID USER NAME VIP BOUND PUBLISHED COMMAND", droppable="BOUND VIP USER PUBLISHED", computed=PART_CELLS
 )
 #: These keys come first in each JSON object.
 _FIRST_KEYS = dict.fromkeys(("id", "pid", "uid", "user"))
@@ -55,13 +55,14 @@ def _list_connections(values: Values) -> int:
         return ends
 
     def peer_name(end: Row) -> list[str]:
-        if end.get("peer_part"):
+        if end.get("peer_part"):  # an entry of an application file, such as shop/api
             return [end["peer_part"]]
-        address = vip_behind(pack(end["peer"].rpartition(":")[0].strip("[]")))
-        return sorted(names_by_vip.get(unpack(address), ())) if end["transport"] != "ingress" else []
+        peer_ip = end["peer"].rpartition(":")[0].strip("[]")
+        vip = unpack(vip_behind(pack(peer_ip)))
+        return sorted(names_by_vip.get(vip, ())) if end["transport"] != "ingress" else []  # an outside client has none
 
     header = "PROGRAM NAME LOCAL PEER SIDE TRANSPORT PEER_NAME"
-    columns = Columns(header, "TRANSPORT PROGRAM LOCAL", PART_CELLS | {"PEER_NAME": peer_name})
+    columns = Columns(header, droppable="TRANSPORT PROGRAM LOCAL", computed=PART_CELLS | {"PEER_NAME": peer_name})
     return listing.show(values, columns, fetch)
 
 

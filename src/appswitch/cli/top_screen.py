@@ -31,9 +31,9 @@ _FRAME_LINES = 4
 _WIDE_TERMINAL = 110
 #: Matches one key press: a character, or the escape sequence of an arrow or page key.
 _KEY = re.compile(r"\x1b[\[O][0-9;]*[A-Z~]|.", re.DOTALL)
-_SORT_KEYS = {"\x1b[D": -1, "<": -1, "\x1b[C": 1, ">": 1}
-_SCROLL_KEYS = {"\x1b[A": -1, "k": -1, "\x1b[B": 1, "j": 1, "\x1b[5~": -20, "\x1b[6~": 20}
-_QUIT_KEYS = ("q", "Q", "\x04")
+_SORT_KEYS = {"\x1b[D": -1, "<": -1, "\x1b[C": 1, ">": 1}  # left and right: the step to the next sort column
+_SCROLL_KEYS = {"\x1b[A": -1, "k": -1, "\x1b[B": 1, "j": 1, "\x1b[5~": -20, "\x1b[6~": 20}  # up, down, PgUp, PgDn
+_QUIT_KEYS = ("q", "Q", "\x04")  # the last is Ctrl-D
 
 
 @dataclass(slots=True)
@@ -103,7 +103,7 @@ def run(traffic: Row, fetch: Callable[[], Row], screen: Screen) -> None:
         while True:
             live.update(screen.draw(traffic, console.height, console.width), refresh=True)
             if select.select([0], [], [], max(0.0, next_refresh - time.monotonic()))[0]:
-                for key in _KEY.findall(os.read(0, 256).decode(errors="replace") or "q"):
+                for key in _KEY.findall(os.read(0, 256).decode(errors="replace") or "q"):  # the end of input quits
                     if key in _QUIT_KEYS:
                         return
                     screen.press(key)

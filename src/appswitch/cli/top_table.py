@@ -46,8 +46,7 @@ def state(row: Row) -> str:
 
 
 def is_degraded(row: Row) -> bool:
-    """Return whether any instance of the service is not up."""
-    return any(name != "up" for name in row.get("states", ()))
+    return any(instance_state != "up" for instance_state in row.get("states", ()))
 
 
 def sort_rows(rows: list[Row], order: str) -> list[Row]:

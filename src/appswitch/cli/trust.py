@@ -44,7 +44,7 @@ def main(values: Values) -> int:
             return _show_trust(values, ask(values, GetTrustStatus()))
         case ["init"]:
             ask_own(values, ManageTrust(action="init"))
-            _wait_until(lambda: all(_is_settled(host) for host in ask(values, GetTrustStatus())["hosts"]))
+            _wait_until(lambda: all(map(_has_enrolled_or_failed, ask(values, GetTrustStatus())["hosts"])))
             status = ask(values, GetTrustStatus())
             waiting = any(host["state"] == "waiting" for host in status["hosts"])
             return _show_trust(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
@@ -58,8 +58,7 @@ def main(values: Values) -> int:
     raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
 
 
-def _is_settled(host: Row) -> bool:
-    """Return whether a host's enrollment is over, successfully or not."""
+def _has_enrolled_or_failed(host: Row) -> bool:
     return bool(host["state"] == "removed" or host["tunnel"] == "up" or host["problems"])
 
 

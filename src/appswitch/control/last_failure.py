@@ -1,7 +1,4 @@
-"""Stores why a switch stopped by itself, in a file beside its run directory, so that commands can report it.
-
-The file remains until the next switch starts there.
-"""
+"""Stores why a switch stopped by itself, in RUN_DIR.failure, so that commands can report it until the next starts."""
 
 from __future__ import annotations
 

@@ -23,7 +23,6 @@ def programs(rows: list[Row]) -> list[Row]:
 
 
 def inspection(result: Row) -> Row:
-    """Format the programs in the result of `inspect`."""
     return result | {"programs": programs(result["programs"])}
 
 

@@ -2,12 +2,12 @@
 
 control.sock   the control socket, for commands and starting programs
 api.sock       the HTTP API
-switch.lock    contains the supervisor's PID, and is locked (flock(2)) while the supervisor runs
+switch.lock    contains the PID of the supervisor, the switch's main process, which locks it (flock(2)) while it runs
 switch.log     the log of all the switch's processes (logfile.py); it becomes RUN_DIR.log when the switch stops
 table/ stats/ state/ l/   the service table, counters, state that outlives a worker, and listeners' sockets
 shared/        marks the virtual IPs that several programs share, whose UDP binds must wait for the relay
-router.sock    writers of the table notify the router of their changes here
-udp.sock       workers notify the relay of bound UDP sockets here
+router.sock    writers of the table notify the router (the process that talks to other hosts) of their changes here
+udp.sock       workers (which answer programs' socket calls) notify the relay (which forwards UDP) of bound sockets here
 dns.sock resolv.conf      the resolver's socket, and the file that programs see as /etc/resolv.conf
 """
 
@@ -175,10 +175,7 @@ def _check_owner_of_file(path: str, uid: int) -> None:
 
 
 def wipe(run_dir: RunDir, *, keep_log: bool) -> None:
-    """Remove only the files that a previous switch has left. With `keep_log`, keep its log as switch.log.old.
-
-    Raises SwitchError if a file cannot be removed.
-    """
+    """Remove only a previous switch's files, or raise SwitchError. With `keep_log`, keep its log as switch.log.old."""
     import shutil  # imported late, because `appswitch run` does not need it
 
     path = run_dir.log
@@ -202,7 +199,6 @@ def wipe(run_dir: RunDir, *, keep_log: bool) -> None:
 
 
 def create_subdirectories(run_dir: RunDir) -> None:
-    """Create the subdirectories, accessible only to this user."""
     for name in _KNOWN_DIRECTORIES:
         os.mkdir(f"{run_dir}/{name}", 0o700)
 

@@ -168,25 +168,30 @@ class OpenPort(ControlRequest, op="open"):
     port: Annotated[int, (1, 65535)]
 
 
-# Requests of the compiled launcher (native/launcher/requests.c). It sends each byte of a string as one character.
+# Requests of the launcher, a C version of `appswitch run` (native/launcher/requests.c). It sends each byte of a string
+# as one character.
 
 
 class CheckLaunch(ControlRequest, op="launch-check"):
     """Asks whether the launcher can handle these `arguments` of `appswitch run`. Each argument ends with a NUL."""
 
-    build: str
+    build: str  # its build ID, which must match the switch's
     run_dir: str
     has_run_dir_option: bool
     arguments: str
 
 
 class Launch(CheckLaunch, op="launch"):
-    ifindex: PositiveInt32
-    nodename: str
-    hosts: str
+    """Registers the launcher's program."""
+
+    ifindex: PositiveInt32  # of the device in the program's network namespace
+    nodename: str  # as in uname(2)
+    hosts: str  # the text of /etc/hosts
 
 
 class DescribeVeth(ControlRequest, op="launch-veth"):
+    """Asks for the netlink messages that create a veth device, for a user without access to TUN."""
+
     namespace_fd: PositiveInt32
 
 
@@ -194,10 +199,10 @@ class DescribeVeth(ControlRequest, op="launch-veth"):
 
 
 class ServeContainer(ControlRequest, op="container"):
-    """Comes from the runc wrapper, with its protocol `version`, or reports a `firewalled` container namespace."""
+    """Hands this connection of the runc wrapper to the switch, or else only reports `firewalled`."""
 
-    version: int | None = None
-    firewalled: int | None = None
+    version: int | None = None  # of the wrapper's protocol
+    firewalled: int | None = None  # the cookie (SO_NETNS_COOKIE) of a container's network namespace that has a firewall
 
 
 class ReportKubernetes(ControlRequest, op="kubernetes"):
@@ -208,7 +213,7 @@ class ReportKubernetes(ControlRequest, op="kubernetes"):
 
     services: Mapping[str, object] = {}
     pods: Mapping[str, tuple[Sequence[str], bool | None, str] | None] = {}
-    lease: Annotated[float, (0, cluster_ip.MAX_LEASE)] = 0
+    lease: Annotated[float, (0, cluster_ip.MAX_LEASE)] = 0  # seconds for which the report stays valid
 
 
 # The switch
@@ -217,7 +222,7 @@ class ReportKubernetes(ControlRequest, op="kubernetes"):
 class SyncSettings(ControlRequest, op="settings"):
     """Returns the effective settings, after saving `options` if they are given."""
 
-    options: Mapping[str, tuple[Sequence[str], str, Sequence[str]]] | None = None
+    options: Mapping[str, tuple[Sequence[str], str, Sequence[str]]] | None = None  # a `membership.SavedOption` by key
 
 
 class ServeMetrics(ControlRequest, op="metrics"):

@@ -10,7 +10,7 @@ _MAX_PARTS = 4
 def parse(text: str, minimum: float, maximum: float) -> float:
     """Return seconds. Raises ValueError with a message that continues the option's name: "takes ..."."""
     *pieces, rest = re.split(f"({_NUMBER}) ?({'|'.join(_UNITS)}) ?", text.strip().lower(), maxsplit=_MAX_PARTS)
-    gaps, numbers, units = pieces[::3], pieces[1::3], pieces[2::3]
+    gaps, numbers, units = pieces[::3], pieces[1::3], pieces[2::3]  # a gap is unmatched text before a number
     if rest or any(gaps) or not numbers or (len(units) > 1 and "" in units):
         raise ValueError(f"takes a number of seconds, or a time such as 500ms, 90s or 1h30m, not {text[:80]!r}")
     seconds = sum(float(number) * _UNITS[unit] for number, unit in zip(numbers, units, strict=True))

@@ -1,7 +1,4 @@
-"""Reads untrusted MessagePack one item at a time.
-
-An unexpected list or map is rejected before it is unpacked, when it could take many times its size in memory.
-"""
+"""Reads untrusted MessagePack item by item, because unpacking a list or map can take many times its size in memory."""
 
 from __future__ import annotations
 
@@ -14,7 +11,7 @@ _CONTAINER_MARKERS = frozenset([*range(0x80, 0xA0), *range(0xDC, 0xE0)])
 
 
 class _ScalarUnpacker(msgpack.Unpacker):  # type: ignore[misc]
-    """Rejects lists and maps in pure-Python msgpack, whose size limits would also reject reading only their headers."""
+    """For pure-Python msgpack, where `max_array_len=0` cannot be used: it would also forbid reading a list's header."""
 
     data = b""
 

@@ -98,10 +98,7 @@ def _load_files() -> dict[str, Response]:
 
 
 class MapSite:
-    """The web site of the map.
-
-    `options` are the command-line options that select this switch. `on_opened` is called when a browser uses the link.
-    """
+    """The map's web site. `options` are the flags that select this switch. `on_opened` runs when the link is used."""
 
     def __init__(self, client: Client, options: list[str], on_opened: Callable[[], object]) -> None:
         self._client, self._on_opened = client, on_opened

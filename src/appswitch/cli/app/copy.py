@@ -30,7 +30,13 @@ def environment() -> dict[str, str]:
 
 def load(values: Values) -> Plan:
     """Load the plan of the copy that --as names, or else of this folder's default copy. Raises SwitchError."""
-    return loader.load(_required_file(values), _chosen_name(values), environment())
+    if (file := _find_file(values)) is not None:
+        return loader.load(file, _chosen_name(values), environment())
+    if os.path.isdir(start := _search_start(values)):
+        raise SwitchError(
+            f"{start} has no app.toml or Procfile: write one (see `appswitch app --help`), or give --file"
+        )
+    raise SwitchError(f"{start} does not exist: give --file an app.toml, a Procfile or their folder")
 
 
 def load_running(values: Values) -> Plan:
@@ -54,12 +60,13 @@ def find(values: Values) -> tuple[StateDir, CopyRecord]:
         location = file or _search_start(values)
         matches = [(copy, each) for copy, each in known if location in (Path(each.file), Path(each.file).parent)]
     live = [(copy, record) for copy, record in matches if is_live(copy, record)]
-    if len(live or matches) == 1:
-        return (live or matches)[0]
+    candidates = live or matches
+    if len(candidates) == 1:
+        return candidates[0]
     if name is not None and file is None:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
     plan = load(values)
-    for copy, record in live or matches:
+    for copy, record in candidates:
         if record.name == plan.name:
             return copy, record
     if live:
@@ -144,13 +151,3 @@ def _find_file(values: Values) -> Path | None:
     given, start = values.one("--file"), _search_start(values)
     path = loader.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
     return None if path is None else loader.canonical(path)
-
-
-def _required_file(values: Values) -> Path:
-    if (path := _find_file(values)) is not None:
-        return path
-    if os.path.isdir(start := _search_start(values)):
-        raise SwitchError(
-            f"{start} has no app.toml or Procfile: write one (see `appswitch app --help`), or give --file"
-        )
-    raise SwitchError(f"{start} does not exist: give --file an app.toml, a Procfile or their folder")

@@ -1,7 +1,8 @@
 """Asks an application's runner to start parts: checks for conflicts, sends the request, and waits for readiness.
 
 `app up`, `restart` and `run` use this. A part is an entry of the application file, and a copy is one running
-application. The runner is the background process that supervises a copy's parts; it is spawned if none is up.
+application, identified by `plan.digest`. Its runner, spawned on demand, is the process that supervises its parts. A
+program is `managed` if a runner has started it.
 """
 
 from __future__ import annotations
@@ -53,8 +54,8 @@ class StartRequest:
         self.state = StateDir(run_dir, plan.name, os.environ)
         self.names = [name for key in keys for name in plan.parts[key].instance_names]
         self.errors = Printer(self.names, 2)
-        #: Whether a runner was already up, and whether its log lines are currently suppressed.
-        self.has_joined = self.is_quiet = False
+        self.has_joined = False  # whether a runner was already up
+        self.is_quiet = False  # whether its log lines are currently suppressed
         self.session: Session
 
     def open(self, on_lines: Callable[[str, list[LogLine]], None], *, follow: Sequence[str] | None = ()) -> Session:
@@ -97,12 +98,12 @@ class StartRequest:
         plan, record = self.plan, self.state.read()
         if record is None or record.digest != plan.digest:
             record = CopyRecord(plan.name, plan.file)
-        observed = self._observe()
+        observed = self._ask_switch()
         was_killed = record.is_of_this_boot and not record.ended and any(row.pid for row in record.parts)
         if was_killed or any(program.managed for program in observed.own_programs(plan.digest)):
             print_stderr(f"the last runner of {plan.name} was killed: stopping the parts that it left")
             stop.stop_leftovers(self.state, record, None, STOP_TIMEOUT)
-            observed = self._observe()
+            observed = self._ask_switch()
         self._check_conflicts(observed, distributed=self._distributed)
         state.prune(self.state.run_dir, os.environ)
 
@@ -112,7 +113,7 @@ class StartRequest:
         Raises SwitchError if it runs another application file under this name.
         """
         self.is_quiet = True
-        session.send("watch")
+        session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         self.is_quiet = False
         if session.is_closed:
@@ -124,7 +125,7 @@ class StartRequest:
                 "or stop that one"
             )
         if not self._for_command:
-            observed = self._observe()
+            observed = self._ask_switch()
             self._check_conflicts(observed, distributed=self._distributed or not session.is_distributed)
             rows = (diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in session.rows)
             if lost := [row.key for row in rows if row.state == status.DISCONNECTED and row.key in self.keys]:
@@ -132,8 +133,7 @@ class StartRequest:
                 self._restart += lost
         return True
 
-    def _observe(self) -> readiness.Observation:
-        """Ask the switch for the application's programs and services."""
+    def _ask_switch(self) -> readiness.Observation:
         return readiness.observe(self.state.run_dir, self.plan.digest, readiness.names_of(self.plan))
 
     def _check_conflicts(self, observed: readiness.Observation, *, distributed: bool) -> None:
@@ -178,7 +178,7 @@ class StartRequest:
             warn(session.warning)
         observed = None
         with suppress(SwitchError):
-            observed = self._observe()
+            observed = self._ask_switch()
         rows = [
             diagnosis.diagnose_instance(row, self.plan.digest, observed) for row in session.rows if row.key in self.keys
         ]
@@ -203,7 +203,7 @@ class StartRequest:
         with handling_signals(kill, INTERRUPTS):
             session.send("release")
             session.wait(lambda: not session.is_ending)
-        if session.is_closed and not session.has_ended:
+        if session.is_closed and not session.has_ended:  # the runner was killed
             stop.stop_without_runner(self.state, None, STOP_TIMEOUT)
 
 

@@ -52,7 +52,8 @@ def restart(values: Values, args: list[str]) -> int:
     started = {row.key for row in record.parts}
     running = {row.key for row in record.parts if row.state != status.STOPPED}
     if not args:
-        selected = [key for key in selected if key in (started if record.ended else running or started)] or selected
+        in_use = running if running and not record.ended else started
+        selected = [key for key in selected if key in in_use] or selected
     if record.distributed:
         observed = readiness.observe(run_dir, plan.digest, readiness.names_of(plan))
         moved = {key for key in set(selected) - running if readiness.other_hosts(plan.parts[key], observed)}
@@ -147,11 +148,11 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         return bool(interrupt_times) and not is_stopping
 
     with closing(request.open(on_lines, follow=keys)) as session, handling_signals(on_interrupt, INTERRUPTS):
-        on_lines("", [])
+        on_lines("", [])  # prints the links, even if no part has written anything yet
         session.wait(has_stopped)
     if session.warning:
         warn(session.warning)
-    if session.is_closed and not session.has_ended:
+    if session.is_closed and not session.has_ended:  # the runner was killed
         stop.stop_without_runner(request.state, None, STOP_TIMEOUT)
         raise runner_died_error(request.state)
     request.errors.print_failures(session.rows)
@@ -160,10 +161,7 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
 
 
 def _run_and_wait(argv: list[str], env: dict[str, str]) -> int:
-    """Run a command and return its exit code, as a shell does.
-
-    The terminal sends SIGINT and SIGQUIT to the command directly. SIGTERM and SIGHUP are forwarded.
-    """
+    """Run a command and return its exit code, as a shell does. SIGINT and SIGQUIT reach it from the terminal."""
 
     def unless_ignored(*signums: int) -> list[int]:
         return [signum for signum in signums if signal.getsignal(signum) != signal.SIG_IGN]

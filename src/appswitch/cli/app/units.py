@@ -1,7 +1,7 @@
 """`appswitch app export systemd` and `app exec`: run an application's parts under systemd, without its own runner.
 
 `export` writes a unit for each part (an entry of the application file). Each unit calls `app exec`, which waits for the
-part's dependencies and then executes it.
+part's dependencies and then executes it. A `ONCE` part runs to completion; an `EXTERNAL` one is only waited for.
 """
 
 from __future__ import annotations
@@ -134,7 +134,7 @@ def exec_part(values: Values, args: list[str]) -> int:
             raise SwitchError(f"{part.key} no longer needs a marker: export the units again")
         if part.kind != ONCE:
             _wait_for_parts(run_dir, plan, lambda observed: [] if readiness.is_ready_here(part, observed) else [part])
-        argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])
+        argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])  # forever
     else:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
         open_options = [f"--open={part.env['PORT']}"] if part.opens_any else []

@@ -54,8 +54,10 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
     """Return a row for each instance of a copy's parts, with its ports if the switch answers."""
     record, observed = app_copy.current_record(copy, saved), None
     with suppress(SwitchError):
-        observed = readiness.observe(copy.run_dir, record.digest, {row.label.partition("/")[0] for row in record.parts})
-        if missing := {each.name for each in observed.own_programs(record.digest) if each.name} - observed.hosts.keys():
+        names = {row.label.partition("/")[0] for row in record.parts}  # "shop" of "shop/api"
+        observed = readiness.observe(copy.run_dir, record.digest, names)
+        running_names = {program.name for program in observed.own_programs(record.digest) if program.name}
+        if missing := running_names - observed.hosts.keys():
             observed = readiness.observe(copy.run_dir, record.digest, {*observed.hosts, *missing})
     ports = {}
     if observed:
@@ -115,7 +117,6 @@ def _print_stored(printer: Printer, lines: Iterator[logs.LogLine]) -> None:
 
 
 def check(values: Values, _: list[str]) -> int:
-    """Validate the application file, and list its parts."""
     plan = app_copy.load(values)
     rows = [
         {

@@ -1,7 +1,4 @@
-"""The `appswitch doctor` check that runs a test program, which connects to itself through the switch.
-
-It uses the running switch, or else starts a temporary one.
-"""
+"""The `appswitch doctor` check in which a test program connects to itself, under the running or a temporary switch."""
 
 from __future__ import annotations
 
@@ -68,7 +65,6 @@ def _with_temporary_switch() -> str:
 
 
 def _run_test_program(environ: Mapping[str, str], run_dir: str, options: list[str], listen: str, host: str) -> str:
-    """Run the test program. Return its error message, or "" on success."""
     return _run_appswitch(environ, "run", run_dir, *options, "--", sys.executable, "-IS", "-c", _PROGRAM, listen, host)
 
 

@@ -31,7 +31,7 @@ def kernel(facts: HostFacts) -> Iterator[Finding]:
     for name, consequence in missing.items():
         feature = features.FEATURES[name]
         if feature.needed or name == features.USER_NAMESPACES:
-            yield from_message(PROBLEM if feature.needed or facts.uid else NOTE, consequence)
+            yield from_message(PROBLEM if feature.needed or facts.uid != 0 else NOTE, consequence)
         else:
             fix = feature.fix or f"use a kernel that has it: {feature.since}"
             yield Finding(NOTE, f"no {name}: {consequence}", fix)

@@ -32,8 +32,9 @@ from appswitch.text.documents import indented
 
 _USAGE = "suggest | check FILE | apply FILE | show [VERSION] | history | rollback [VERSION] | test CLIENT SERVICE:PORT"
 _NO_POLICY = "There is no policy: the group rule decides."
-#: Lists are truncated after the first number of lines. More changes than the second get an explanation.
-_MAX_LINES, _FEW_CHANGES = 50, 10
+_MAX_LINES = 50  # of one list
+_FEW_CHANGES = 10  # a longer list of changes gets an explanation
+_EXIT_INCOMPLETE = 3
 _ALLOW_UNKNOWN = "--allow-unknown-keys"
 _DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
 _ROLLOUT_TIMEOUT, _POLL_INTERVAL = 20.0, 0.1
@@ -219,7 +220,7 @@ def _print_review(values: Values, source: str, result: Row, *, live: bool) -> No
     """Print the size of a valid policy, and what it would change."""
     owners = f"{_plural(result['owners'], 'owner')}, " if result["owners"] else ""
     rules, tests = _plural(result["rules"], "rule"), _plural(result["tests"], "test")
-    _print_text(values, f"{source}: {rules}, {owners}{tests} passed.")
+    _print_unless_json(values, f"{source}: {rules}, {owners}{tests} passed.")
     losses = [f"{row['program'] or 'A gateway'} loses its claim: {row['reason']}" for row in result["losses"] or ()]
     changes = [f"{format_pair(row)}: {row['before']} → {row['after']}" for row in result["changes"] or ()]
     no_changes = "It changes nothing for the programs that run now." if live else "No switch is up to compare it with."
@@ -227,7 +228,7 @@ def _print_review(values: Values, source: str, result: Row, *, live: bool) -> No
     if len(changes) > _FEW_CHANGES:
         lines.append("These are possible connections of running programs; `appswitch flows` shows which were made.")
     for line in lines:
-        _print_text(values, line)
+        _print_unless_json(values, line)
 
 
 def _report_problems(source: str, problems: list[Problem], prefix: str = "") -> list[Row]:
@@ -241,7 +242,7 @@ def _review_and_apply(values: Values, source: str, text: str, note: str, *, stor
     """Review a policy, apply it if it has no errors, and wait for the other hosts. Return the exit code."""
     outcome = _review(values, source, text, live=True, stored=stored)
     if outcome["errors"]:
-        return (_is_json(values) and print_result(indented(outcome))) or print_stderr("nothing was applied", 1)
+        return _finish(values, outcome, 0) or print_stderr("nothing was applied", 1)
     request = ManagePolicy(action="apply", after=outcome["replaces"], cut=values.flag("--cut"), note=note)
     request.text, request.allow_unknown_keys = b64encode(compress(text)).decode(), values.flag(_ALLOW_UNKNOWN)
     with connect_switch(values) as connection:
@@ -250,10 +251,10 @@ def _review_and_apply(values: Values, source: str, text: str, note: str, *, stor
         warn("the running switch is version 0.2.0, whose --cut can miss connections: run `appswitch up --upgrade`")
     outcome |= {"unjudged": []} | result
     cut = f"; {_plural(outcome['cut'], 'TCP connection')} cut here" if values.flag("--cut") else ""
-    _print_text(values, f"Policy {outcome['version']} is in force on this host{cut}.")
+    _print_unless_json(values, f"Policy {outcome['version']} is in force on this host{cut}.")
     outcome |= _roll_out(values, outcome["id"], outcome["unjudged"])
     is_complete = outcome["synced"] and not outcome["missing"] and not outcome["unjudged"]
-    return _finish(values, outcome, 0 if is_complete else 3)
+    return _finish(values, outcome, 0 if is_complete else _EXIT_INCOMPLETE)
 
 
 def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
@@ -271,7 +272,7 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
         if (cut := row.get("policy_cut")) and cut["id"] == id_:
             unjudged = unjudged + [{"host": row["name"], "text": line} for line in cut["unjudged"]]
             if cut["ended"]:
-                _print_text(values, f"{_plural(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
+                _print_unless_json(values, f"{_plural(cut['ended'], 'TCP connection')} cut on host {row['name']}.")
         elif values.flag("--cut") and not reason:
             warn(f"host {row['name']} does not report what --cut did there: that requires version 0.3.0 on both hosts")
     if values.flag("--cut"):
@@ -282,9 +283,9 @@ def _roll_out(values: Values, id_: str, unjudged: list[Row]) -> Row:
     if not synced:
         warn("this host has not synced with another member since it started: the cluster may have a newer policy")
     if others:
-        _print_text(values, f"Hosts that have it: {1 + len(others) - len(missing)} of {1 + len(others)}.")
+        _print_unless_json(values, f"Hosts that have it: {1 + len(others) - len(missing)} of {1 + len(others)}.")
     if left := [row["name"] for row in members if row["state"] == "left"]:
-        _print_text(values, f"Hosts that are down or have left, and get it if they return: {', '.join(left)}.")
+        _print_unless_json(values, f"Hosts that are down or have left, and get it if they return: {', '.join(left)}.")
     return {"missing": missing, "unjudged": unjudged, "synced": synced}
 
 
@@ -299,7 +300,7 @@ def _wait_for_members(values: Values, id_: str) -> list[Row]:
 
 
 def _is_pending(member: Row, id_: str) -> bool:
-    can_answer = member["state"] == "alive" and not member["groups_only"]
+    can_answer = member["state"] == "alive" and not member["groups_only"]  # `groups_only`: too old for policies
     return can_answer and is_behind(member["policy"], id_) and not _policy_error(member, id_)
 
 
@@ -331,15 +332,16 @@ def _current_policy(values: Values, inventory: Inventory) -> tuple[str | None, P
 
 def _finish(values: Values, document: Row, exit_code: int) -> int:
     """Print `document` if the output is JSON. Return `exit_code`, or 1 if printing fails."""
-    return (_is_json(values) and print_result(indented(document))) or exit_code
+    if _is_json(values):
+        return print_result(indented(document)) or exit_code
+    return exit_code
 
 
 def _is_json(values: Values) -> bool:
     return values.one("--output") == "json"
 
 
-def _print_text(values: Values, line: str) -> None:
-    """Print a line, unless the output is JSON."""
+def _print_unless_json(values: Values, line: str) -> None:
     if not _is_json(values):
         print_status(one_line(line))
 

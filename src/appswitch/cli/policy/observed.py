@@ -1,7 +1,8 @@
 """Collects the traffic of all hosts for `appswitch policy suggest`: recorded flows and open connections.
 
-A flow is the record of one TCP connection or UDP conversation. Both sources become `ObservedFlow`s of client,
-server and port. A gap is a warning that some traffic may be missing.
+A flow records one TCP connection or UDP conversation. Both sources become `ObservedFlow`s of client, server and port.
+A `Party` is a program as a policy sees it. A gap is a warning that some traffic may be missing. The transport "ingress"
+has a client outside of AppSwitch, and "egress" and "gateway" have a server there.
 """
 
 from __future__ import annotations
@@ -38,7 +39,8 @@ def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], l
     """Return the traffic of the last `seconds` on all hosts, the running programs, and a warning for each gap."""
     uptime, now = ask(requests.GetStatus())["uptime_s"], time.time()
     inventory = ask(requests.ManagePolicy(action="inventory"))
-    programs = [Party.from_document(each) for each in (*inventory["programs"], *inventory["numbers"].values())]
+    by_id = inventory["numbers"]  # this host's programs
+    programs = [Party.from_document(each) for each in (*inventory["programs"], *by_id.values())]
     targets = sorted({f"{Party.from_document(party).label}:{port}" for party, port, *_ in inventory["services"]})
     request = ListFlows(all_hosts=True, seconds=seconds, limit=MAX_LIMIT)
     rows, gaps = passed_flows(ask, request, sorted({party.label for party in programs}), targets)
@@ -135,7 +137,7 @@ def seen_in_flow(row: Row) -> ObservedFlow | None:
         server = FlowEnd(row["service"])
     else:
         server = _outsider(destination) if is_outbound else FlowEnd(unpack(vip_behind(destination)))
-    client = FlowEnd(row["client"], row["transport"] == "ingress")
+    client = FlowEnd(row["client"], outside=row["transport"] == "ingress")
     return ObservedFlow(client, server, row["port"], row["protocol"], row["verdict"])
 
 
@@ -173,8 +175,7 @@ def seen_in_connections(ends: list[Any], programs: list[Party], flows: list[Row]
 
 
 def _outsider(address: bytes) -> FlowEnd:
-    """Return the client or server at an address outside of AppSwitch."""
-    return FlowEnd(unpack(address), True)
+    return FlowEnd(unpack(address), outside=True)
 
 
 def _valid_ends(ends: list[Any]) -> Iterator[tuple[str, _Endpoint, _Endpoint, bool, str]]:

@@ -36,6 +36,7 @@ class Inventory:
         self.programs = list(map(Party.from_document, reply["programs"]))
         self.unanswered: list[str] = reply["unanswered"]
         self._by_id = {number: Party.from_document(party) for number, party in reply["numbers"].items()}
+        # Each service is (server, port, protocol, whether only clients with the server's address may connect).
         self._services = [(Party.from_document(party), *rest) for party, *rest in reply["services"]]
         # Switches that do not support owners send none of the following keys.
         self._network = IPv4Network(reply.get("range", DEFAULT_RANGE))
@@ -83,10 +84,7 @@ class Inventory:
                 yield PolicyQuery(client, _ANY_OUTSIDER, 0, TCP)
 
     def test(self, policy: Policy | None, client: str, target: str) -> list[Row]:
-        """Return the verdict for each pair of programs that `client` and `target` name.
-
-        Raises UsageError if the target is malformed, and SwitchError if a name is unknown.
-        """
+        """Return the verdict for each pair of programs that the arguments name. Raises UsageError or SwitchError."""
         server, port, protocol = _parse_target(target)
         rows = []
         servers = self._find(server)

@@ -44,8 +44,6 @@ class RunningSwitch(NamedTuple):
 
 
 class SettingsDiff(NamedTuple):
-    """The result of `compare`."""
-
     different: dict[str, list[str]]  # the requested values that differ from the switch's
     unknown: list[str]  # the keys whose values an old switch does not reveal
     options: dict[str, SavedOption]  # what the switch should save for its next start
@@ -182,9 +180,9 @@ def _check(values: Values, switch: RunningSwitch, config: Config) -> SettingsDif
             f"the running switch is version {switch.old_release}, which cannot confirm "
             f"{', '.join(f'--{name}' for name in unknown)}: repeat this as `appswitch up --upgrade`"
         )
-        # A plain repeated `up` succeeds: the switch has read the same file.
-        plain = not values.flag("--config") and all(config.is_from_file(SETTINGS[name]) for name in unknown)
-        if not plain or os.stat(config.file).st_ctime > switch.started:
+        # Only warn if all these settings come from the default file, and it has not changed since the switch read it.
+        from_file = not values.flag("--config") and all(config.is_from_file(SETTINGS[name]) for name in unknown)
+        if not from_file or os.stat(config.file).st_ctime > switch.started:
             raise SwitchError(problem)
         warn(problem)
     return diff
@@ -208,7 +206,7 @@ def _join(switch: RunningSwitch, config: Config) -> str:
 
 
 def warn_of_cluster_flags(values: Values) -> None:
-    """Warn that cluster flags have no effect outside a cluster. Only the file and variables last until a `join`."""
+    """Warn that cluster flags have no effect outside a cluster. Unlike the file, they do not apply to a later join."""
     if flags := [setting.name for setting in CLUSTER_SETTINGS if values.flag(setting.name)]:
         warn(
             f"ignoring {', '.join(flags)}, because this switch is not in a cluster: add --join TOKEN or "

@@ -77,7 +77,7 @@ def read(path: str, required: bool) -> SettingsFile:
         if key not in SETTINGS:
             hint = "give it as --run-dir or $APPSWITCH_RUN_DIR" if key == "run-dir" else "see `appswitch config show`"
             raise SwitchError(f"{path}: unknown setting {key!r}{suggestion(key, SETTINGS)}: {hint}")
-        has_secret = any(SETTINGS[key].parser.is_secret(str(item)) for item in file.values(key, True))
+        has_secret = any(SETTINGS[key].parser.is_secret(str(item)) for item in file.values(key, many=True))
         if has_secret and mode & (stat.S_IRGRP | stat.S_IROTH):
             warn(f"others can read {path}, which has a secret ({key}): `chmod 600 {path}`")
     return file

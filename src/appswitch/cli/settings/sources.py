@@ -26,7 +26,7 @@ class SettingSource(NamedTuple):
     description: str = "default"  # for `config show`
     location: str = ""  # for error messages
     origin: str = FLAG  # saved with the value: FLAG, ENVIRONMENT or the file's path
-    #: A digest for each of flag, variable and file key that is present, so the first is that of the value in effect.
+    #: A hash of each value given (flag, variable, file; the first wins), so that `saved.py` can tell what has changed.
     digests: tuple[str, ...] = ()
 
 
