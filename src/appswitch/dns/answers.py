@@ -11,6 +11,7 @@ All clients get the same answers, except for names that a program waits for (`Wi
 from __future__ import annotations
 
 import ipaddress
+import math
 import struct
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
@@ -124,12 +125,9 @@ def decide(
     except dns.MalformedDns:
         return Reply(dns.error(query, dns.FORMERR))
     if parsed.edns is not None and parsed.edns.version != 0:
-        answer: _LocalAnswer | None = _LocalAnswer(BADVERS)
-    else:
-        answer = _look_up(parsed, directory, domain, _network(virtual_range))
-    if answer is None:
-        return Forward()
-    return Reply(_build(parsed, answer, over_tcp))
+        return Reply(_build(parsed, _LocalAnswer(BADVERS), over_tcp))
+    answer = _look_up(parsed, directory, domain, _network(virtual_range))
+    return Forward() if answer is None else Reply(_build(parsed, answer, over_tcp))
 
 
 @dataclass(frozen=True, slots=True)
@@ -163,9 +161,8 @@ def _look_up(query: dns.Query, directory: NameDirectory, domain: str, virtual: N
         return None
     labels = query.labels
     if labels[-1].lower() == b"localhost":
-        return _existing_name(query, _addresses(["127.0.0.1", "::1"]), labels[-1:])
-    reverse = _look_up_reverse(query, directory, domain, virtual) if labels[-1].lower() == b"arpa" else None
-    if reverse is not None:
+        return _existing_name(query, _address_records(["127.0.0.1", "::1"]), labels[-1:])
+    if labels[-1].lower() == b"arpa" and (reverse := _look_up_reverse(query, directory, domain, virtual)):
         return reverse
     suffix = tuple(domain.lower().encode("ascii").split(b".")) if domain else ()
     if suffix and tuple(label.lower() for label in labels[-len(suffix) :]) == suffix:
@@ -186,7 +183,7 @@ def _look_up_name(
     if name is None:
         return None
     if (addresses := directory.addresses(name)) is not None:
-        return _existing_name(query, _addresses(addresses), zone or labels)
+        return _existing_name(query, _address_records(addresses), zone or labels)
     # An SRV name begins with one or two labels, `_tcp` or `_http._tcp`, before the program's name.
     prefix_size = next((size for size in (1, 2) if size < len(labels) and labels[size - 1].lower() in _PROTOCOLS), 0)
     base = name.split(".", prefix_size)[-1]
@@ -218,10 +215,10 @@ def _look_up_service(
     if port is None or not directory.serves(name, protocol, port):
         return _LocalAnswer(dns.NXDOMAIN, (), zone)
     answer = _existing_name(query, [(dns.SRV, (port, *_qualified([name], domain)))], zone)
-    return replace(answer, additional=_addresses(addresses)) if answer.records else answer
+    return replace(answer, additional=_address_records(addresses)) if answer.records else answer
 
 
-def _addresses(texts: Sequence[str]) -> list[tuple[int, Any]]:
+def _address_records(texts: Sequence[str]) -> list[tuple[int, Any]]:
     return [(dns.AAAA if ":" in text else dns.A, text) for text in texts]
 
 
@@ -255,9 +252,9 @@ def _reverse_zone_depth(labels: Labels, virtual: Network) -> int | None:
     A zone begins at the first label boundary below which all addresses are inside the range.
     """
     v4 = virtual.version == 4
-    bits = 8 if v4 else 4
-    steps = -(-virtual.prefixlen // bits)
-    depth = steps + 2
+    bits = 8 if v4 else 4  # of an address in each label
+    prefix_labels = math.ceil(virtual.prefixlen / bits)
+    depth = prefix_labels + 2
     if [label.lower() for label in labels[-2:]] != [b"in-addr" if v4 else b"ip6", b"arpa"] or len(labels) < depth:
         return None
     prefix = labels[-depth:-2]
@@ -266,8 +263,8 @@ def _reverse_zone_depth(labels: Labels, virtual: Network) -> int | None:
     number = 0
     for label in reversed(prefix):
         number = number << bits | int(label, 10 if v4 else 16)
-    first = number << (virtual.max_prefixlen - steps * bits)
-    return depth if ipaddress.ip_address(first.to_bytes(virtual.max_prefixlen // 8, "big")) in virtual else None
+    first = (number << (virtual.max_prefixlen - prefix_labels * bits)).to_bytes(virtual.max_prefixlen // 8, "big")
+    return depth if ipaddress.ip_address(first) in virtual else None
 
 
 def _are_address_labels(labels: Labels, version: int) -> bool:
@@ -297,23 +294,22 @@ def _reverse_address(labels: Labels) -> Address | None:
 def _build(query: dns.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
     """Encode the response, truncated if it exceeds the size that the client accepts."""
     flags = dns.QR | dns.RA | (query.flags & (dns.RD | dns.CD)) | (answer.rcode & 15)
-    zone = answer.zone
+    zone, apex = answer.zone, b"\0"  # `apex` is the zone's encoded name
     if zone is not None:
         flags |= dns.AA
         # Each of our zones is a suffix of the question's name, so a pointer encodes it (RFC 1035, 4.1.4).
-        apex = dns.pointer(dns.HEADER.size + len(dns.name(query.labels[: len(query.labels) - len(zone)])) - 1)
-    else:
-        apex = b"\0"
+        before_zone = query.labels[: len(query.labels) - len(zone)]
+        apex = dns.pointer(dns.HEADER.size + sum(1 + len(label) for label in before_zone))
     question = dns.name(query.labels) + query.qtype.to_bytes(2, "big") + query.qclass.to_bytes(2, "big")
     owner = dns.pointer(dns.HEADER.size)
     limit = dns.MAX_SIZE if over_tcp else query.size
     records = answer.records[: limit // 16 + 1]  # a record takes at least 16 bytes
     answers = [dns.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
     authority = [] if answers or zone is None else [dns.record(apex, dns.SOA, TTL, _record_data(dns.SOA, None, apex))]
+    srv_values = [value for kind, value in answer.records if kind == dns.SRV]
     additional = [
-        dns.record(_encode_name(value[1]), kind, TTL, _record_data(kind, text, apex))
-        for rtype, value in answer.records
-        if rtype == dns.SRV
+        dns.record(_encode_name(target), kind, TTL, _record_data(kind, text, apex))
+        for _port, target in srv_values
         for kind, text in answer.additional
     ]
     opt = [] if query.edns is None else [dns.opt(query.edns.dnssec_ok, answer.rcode)]

@@ -48,11 +48,11 @@ class Abandon:
 
 @dataclass(frozen=True, slots=True)
 class Deliver:
-    """Give `message` to `client` as its answer, and increment the counter `counted`, if any."""
+    """Give `message` to `client` as its answer, and increment the named `counter`, if any."""
 
     client: Any
     message: bytes
-    counted: str | None = None
+    counter: str | None = None
 
 
 Effect = Send | Abandon | Deliver
@@ -167,7 +167,7 @@ class Inquiries:
         if answer.truncated and inquiry.over_tcp:
             effects = self._abandon(attempt)
             inquiry.deadline = min(now + inquiry.timeout, inquiry.max_deadline)
-            return effects + self._send(inquiry, sent.server, True, now)
+            return effects + self._send(inquiry, sent.server, over_tcp=True, now=now)
         if answer.rcode in _RETRY_RCODES:
             # Like the C library, try another server, which may be able to answer.
             inquiry.fallback = inquiry.fallback or answer
@@ -248,7 +248,6 @@ class Inquiries:
         inquiry.timer = self._timers.call_at(when, partial(self._on_timer, inquiry))
 
     def _on_timer(self, inquiry: _Inquiry) -> None:
-        """No server has answered in time: ask the next one, or give up at the deadline."""
         now = self._timers.now()
         if now >= inquiry.deadline:
             self._on_timeout(self._finish(inquiry, None, now))
@@ -269,8 +268,9 @@ class Inquiries:
         if len(self._silent_until) > MAX_WAITING:  # a container may address any number of servers
             self._silent_until.clear()
         for attempt in inquiry.pending.values():
+            is_overdue = now - attempt.sent_at >= inquiry.retry_interval * 0.9  # it had nearly its whole turn
             # The server that answered is not penalized, because an earlier query to it may just have been lost.
-            if attempt.server != server and now - attempt.sent_at >= inquiry.retry_interval * 0.9:
+            if is_overdue and attempt.server != server:
                 self._silent_until[attempt.server] = now + SILENT_PENALTY
         if answer is not None:
             self.cache.put(upstream.key_of(inquiry.query, inquiry.raw), answer, now)

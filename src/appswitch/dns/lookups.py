@@ -16,7 +16,7 @@ IDLE_TIMEOUT, FINAL_IDLE_TIMEOUT = 1.0, 0.02
 MAX_AGE = 30.0
 #: More queries than one lookup sends: a client that retries without a pause must not postpone the report.
 MAX_QUERIES = 128
-MAX_GROUPS, MAX_NAMES = 1024, 32
+MAX_GROUPS, MAX_NAMES = 1024, 32  # groups in total; failed names, and resolved names, in one group
 
 Client = TypeVar("Client", bound=Hashable)
 
@@ -60,7 +60,6 @@ class Lookups(Generic[Client]):
         self.groups: dict[tuple[Client, str], QueryGroup] = {}
 
     def on_query(self, client: Client, name: str, suffix: str | None, now: float) -> QueryGroup:
-        """Note a query, and return its group."""
         key = client, name.partition(".")[0]
         group = self.groups.get(key)
         if group is None:

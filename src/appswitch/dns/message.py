@@ -146,7 +146,7 @@ def _edns(message: bytes, offset: int, count: int, additional: int) -> Edns | No
             continue
         if edns is not None or message[record.offset] != 0 or index < count - additional:
             raise MalformedDns("an OPT record in a place where none may be")
-        edns = Edns(record.rclass, record.ttl >> 16 & 0xFF, bool(record.ttl & 0x8000))
+        edns = Edns(size=record.rclass, version=record.ttl >> 16 & 0xFF, dnssec_ok=bool(record.ttl & 0x8000))
     return edns
 
 

@@ -81,8 +81,7 @@ def parse(text: str) -> ResolvConf:
 def _number(name: str, settings: list[str], default: int, maximum: int) -> int:
     """Return the value of the last `name:n` option, clamped to 1 to `maximum`."""
     for setting in reversed(settings):
-        option = re.fullmatch(rf"{name}:(\d+)", setting)
-        if option:
+        if option := re.fullmatch(rf"{name}:(\d+)", setting):
             return max(1, min(int(option[1]), maximum))
     return default
 
@@ -93,9 +92,8 @@ def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> st
     If the host has no search domain, the C library uses that of `hostname`. It is listed explicitly here, because our
     `search` line disables that fallback.
     """
-    search = host.search
-    if search is None:
-        search = tuple(hostname.partition(".")[2:]) if "." in hostname else ()
+    _, _, hostname_domain = hostname.partition(".")
+    search = (hostname_domain,) if host.search is None else host.search
     domains = " ".join(dict.fromkeys([domain, *(name for name in search if name)]))
     return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"
 

@@ -15,6 +15,7 @@ from appswitch.dns import message as dns
 MAX_ENTRIES, MAX_SIZE = 2048, 4 << 20  # of the cache: answers, and their total bytes
 MAX_LIFETIME = 60  # seconds to cache an answer at most; the host's own resolver caches it for its full TTL
 _INVALID_TTL = 0x80000000  # a TTL from this value up counts as zero (RFC 2181, 8)
+_MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which the last limits negative caching
 
 
 def key_of(query: dns.Query, raw: bytes) -> Hashable:
@@ -81,6 +82,7 @@ def read(message: bytes) -> UpstreamAnswer:
     for index, record in enumerate(dns.records(message, end, answers + authority + additional)):
         last = record.end
         if record.rtype == dns.OPT and index >= answers + authority:
+            # An OPT record has the UDP size in place of the class, and the response code's upper bits in its TTL.
             patched[record.fields + 2 : record.fields + 4] = dns.EDNS_SIZE.to_bytes(2, "big")
             rcode |= record.ttl >> 24 << 4
             continue
@@ -88,7 +90,7 @@ def read(message: bytes) -> UpstreamAnswer:
         lifetime = min(lifetime, record.ttl if record.ttl < _INVALID_TTL else 0)
         if index < answers:
             has_answer = has_answer or qtype in (record.rtype, dns.ANY)
-        elif index < answers + authority and record.rtype == dns.SOA and record.end - record.data >= 22:
+        elif index < answers + authority and record.rtype == dns.SOA and record.end - record.data >= _MIN_SOA_SIZE:
             has_soa = True
             minimum = int.from_bytes(message[record.end - 4 : record.end], "big")
             lifetime = min(lifetime, minimum if minimum < _INVALID_TTL else 0)
@@ -134,6 +136,6 @@ class Cache:
         self._size = 0
 
     def _drop(self, key: Hashable) -> None:
-        entry = self._entries.pop(key, None)
-        if entry is not None:
-            self._size -= len(entry[1].message)
+        if key in self._entries:
+            _, answer = self._entries.pop(key)
+            self._size -= len(answer.message)

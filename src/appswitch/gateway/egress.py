@@ -124,10 +124,7 @@ class Egress:
             self._listener.close()
 
     def _admit(self, sock: _socket.socket, host: str, _port: int) -> None:
-        def connect(parsed: tuple[Header, bool]) -> None:
-            self._connect(sock, *parsed)
-
-        inbound = Inbound(self._context, sock, partial(self._parse, host), connect, log_rejection)
+        inbound = Inbound(self._context, sock, partial(self._parse, host), partial(self._connect, sock), log_rejection)
         self._context.egress.headers.read(inbound)
 
     def _parse(self, source: str, data: bytes) -> tuple[int, tuple[Header, bool]]:
@@ -146,8 +143,8 @@ class Egress:
         check_source(self._context.table, source, header.party)
         return size + 1, (header, data[size : size + 1] == egress.NONBLOCKING)
 
-    def _connect(self, client: _socket.socket, header: Header, nonblocking: bool) -> None:
-        """Check policy and the connection limit, then connect to the destination that the header names."""
+    def _connect(self, client: _socket.socket, request: tuple[Header, bool]) -> None:
+        header, nonblocking = request
         assert header.party is not None
         address = unpack(header.server), header.server_port
         recently_reachable = nonblocking and time.monotonic() < self._reachable_until.get(address, 0.0)

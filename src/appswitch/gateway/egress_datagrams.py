@@ -1,6 +1,8 @@
 """UDP egress: forwards the datagrams and DNS queries of other hosts' programs to the outside.
 
-It works like a NAT. Each conversation (one pair of addresses and ports) gets a connected UDP socket on this host.
+It works like a NAT. Each conversation (one pair of addresses and ports) gets a connected UDP socket on this host. The
+datagrams come from the relay (the UDP forwarding process) of the program's host. That gets back an ANSWER, or an error:
+DENIED by policy, or NOBODY for an unreachable port.
 """
 
 from __future__ import annotations
@@ -52,10 +54,10 @@ class EgressDatagrams:
 
     def on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
         """Forward a datagram from the relay at `address`. The first one of a conversation is checked against policy."""
-        endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port
+        endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port  # those of a reply
         key, reply_path = (datagram.sender, *endpoints), RemotePeer(address, datagram.sender, ANSWER, 0, *endpoints, ())
-        if datagram.destination == RESOLVER:
-            self._resolve(datagram, reply_path)
+        if datagram.destination == RESOLVER:  # a DNS query for this gateway's own resolvers
+            self._forward_dns_query(datagram, reply_path)
             return
         conversation = self._conversations.get(key)
         if conversation is None:
@@ -109,12 +111,11 @@ class EgressDatagrams:
             self._relays.send(conversation.reply_path, b"", kind=NOBODY)
 
     def _close(self, key: _Key) -> None:
-        if (conversation := self._conversations.pop(key, None)) is not None:
-            self._context.loop.forget(conversation.sock.fileno())
-            conversation.sock.close()
+        conversation = self._conversations.pop(key)
+        self._context.loop.forget(conversation.sock.fileno())
+        conversation.sock.close()
 
     def _close_idle(self) -> None:
-        """Close the conversations that have timed out, and set the timer for the next one."""
         self._idle_timer = 0
         while self._conversations:
             conversation = next(iter(self._conversations.values()))
@@ -123,8 +124,7 @@ class EgressDatagrams:
                 return
             self._close(conversation.key)
 
-    def _resolve(self, datagram: Datagram, reply_path: RemotePeer) -> None:
-        """Forward a well-formed DNS query to the upstream resolvers, and send the answer back."""
+    def _forward_dns_query(self, datagram: Datagram, reply_path: RemotePeer) -> None:
         try:
             message.parse_query(datagram.payload)
         except message.MalformedDns:

@@ -41,8 +41,6 @@ _RETRY_INTERVAL, _MAX_REPORTED_PROBLEMS = 1.0, 256
 
 
 class GatewayProcess:
-    """Connects the gateway's parts, and reacts to the supervisor's messages and to changes of the service table."""
-
     def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
         self._control, self._context, self._loop = control, context, context.loop
         self._stored = StoredSockets(control)
@@ -68,7 +66,7 @@ class GatewayProcess:
         self._loop.watch(self._signal_fd, select.EPOLLIN, self._on_handover_signal)
         self._loop.watch(self._control.fileno(), select.EPOLLIN, self._on_control)
         for fd in (self._publications.fd, self._address_watch.fileno()):
-            self._loop.watch(fd, select.EPOLLIN, self._on_change)
+            self._loop.watch(fd, select.EPOLLIN, self._on_publications_or_addresses)
         self._loop.watch(self._services.fd, select.EPOLLIN, self._on_services)
         self._loop.watch(self._cuts.fd, select.EPOLLIN, self._on_cut)
         priority.reset_priority()  # outside clients control its load, so it gets no raised priority
@@ -119,8 +117,7 @@ class GatewayProcess:
                 reset(near)
                 reset(far)
 
-    def _on_change(self, _events: int) -> None:
-        """Reconcile after a change of the publications or of this host's addresses."""
+    def _on_publications_or_addresses(self, _events: int) -> None:
         self._publications.clear()
         with suppress(OSError):
             while self._address_watch.recv(1 << 16):
@@ -159,7 +156,7 @@ class GatewayProcess:
             }
             self._egress.reconcile()
             offer = offer._replace(connections=self._egress.endpoint, datagrams=self._relays.endpoint)
-        self._stored.close_inherited()
+        self._stored.close_unclaimed()
         gateways.put_gateway(records, offer._replace(problems=dict(list(problems.items())[:_MAX_REPORTED_PROBLEMS])))
         if not problems:
             self._retry.cancel()

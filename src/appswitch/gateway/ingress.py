@@ -51,7 +51,6 @@ class Ingress:
             self._dial(target, sock, peer)
 
     def _dial(self, target: Target, sock: _socket.socket, client: tuple[bytes, int]) -> None:
-        """Connect the client to one of the target's instances, or reset it if there is none or the gateway is full."""
         rows = target.order(client[0])
         if rows and self._context.ingress.make_room():
             _IngressDialer(self._context, sock, client, rows).dial()
@@ -65,7 +64,10 @@ def _record_outcome(context: Context, client: bytes, started_at: int, row: Servi
 
 
 class _IngressDialer(Dialer):
-    """Connects one client, with failover. `Dialer` calls `_is_eligible`, `_open`, `_is_ready` and `_abort`."""
+    """Connects one client, with failover. `Dialer` calls `_is_eligible`, `_open`, `_is_ready` and `_abort`.
+
+    It provides `row`, the instance being tried, and `_rows`, the remaining ones; `more` says whether there are any.
+    """
 
     def __init__(self, context: Context, sock: _socket.socket, client: tuple[bytes, int], rows: list[Service]) -> None:
         super().__init__(context.hosts, rows, LAST_TIMEOUT)
@@ -79,10 +81,9 @@ class _IngressDialer(Dialer):
 
     def dial(self) -> None:
         """Try the next instance."""
-        self._enter(self.next())
+        self._on_state(self.next())
 
-    def _enter(self, state: State) -> None:
-        """Act on the dialer's new state: wait for the connect, reset the client, or splice it to the server."""
+    def _on_state(self, state: State) -> None:
         context = self._context
         if state is State.CONNECTING:
             assert self._server is not None
@@ -110,7 +111,7 @@ class _IngressDialer(Dialer):
 
     def _resume(self) -> None:
         self._stop_waiting()
-        self._enter(self.poll())
+        self._on_state(self.poll())
 
     def _on_client_gone(self) -> None:
         assert self._server is not None

@@ -49,8 +49,6 @@ _ReplyKey = tuple[bytes, bytes, int, bytes, int]
 
 @dataclass(slots=True)
 class _Conversation:
-    """The datagrams between one outside client and its instance."""
-
     sock: socket.socket  # of the published port
     address: Any  # of the client, as recvfrom() returns it
     rows: list[Service]  # the instance, then the failover candidates; empty if the client was refused
@@ -203,7 +201,7 @@ class IngressDatagrams:
             self._context.counters.add("gateway_bytes", len(datagram.payload))
             with suppress(OSError):  # the buffer is full or the port is closed: drop the datagram
                 conversation.sock.sendto(datagram.payload, conversation.address)
-        elif datagram.kind == NOBODY:
+        elif datagram.kind == NOBODY:  # port unreachable
             self._context.counters.add("passed_over")
             conversation.rows, conversation.validated_against = conversation.rows[1:], []
             self._route(conversation)

@@ -32,14 +32,17 @@ def divide(settings: GatewaySettings, max_fds: int) -> tuple[DirectionLimits, Di
     """Return the limits of ingress and of egress, for a process that may open `max_fds` file descriptors."""
     roles = 2 if settings.ingress and settings.egress else 1
     share = (max_fds - RESERVED_FDS) // roles
+    # An eighth of a role's descriptors may await a header, and another eighth serve DNS queries.
     headers, queries = (max(1, min(limit, share // 8)) for limit in (MAX_WAITING, MAX_QUERIES))
     max_ingress = (share - (headers if settings.balancers else 0)) // 2
     max_egress = (share - headers - queries) // 3  # two descriptors per TCP connection, one per UDP conversation
     # Egress always gets some pipes: even on a host that is no egress gateway, it splices for local programs.
-    pipes = (MAX_PIPES // 2 if settings.egress else MAX_PIPES - _MIN_PIPES) if settings.ingress else 0
+    egress_pipes = MAX_PIPES
+    if settings.ingress:
+        egress_pipes = MAX_PIPES // 2 if settings.egress else _MIN_PIPES
     return (
-        DirectionLimits(max(1, min(settings.connections, max_ingress)), pipes, headers),
-        DirectionLimits(max(1, min(settings.connections, max_egress)), MAX_PIPES - pipes, headers, queries),
+        DirectionLimits(max(1, min(settings.connections, max_ingress)), MAX_PIPES - egress_pipes, headers),
+        DirectionLimits(max(1, min(settings.connections, max_egress)), egress_pipes, headers, queries),
     )
 
 

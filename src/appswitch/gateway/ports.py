@@ -94,7 +94,6 @@ class Ports:
         return problems
 
     def update(self) -> None:
-        """Make each TCP port listen or refuse, depending on the current instances."""
         listening = [port.update() for port in self._tcp.values()]
         if all(listening):
             self._recheck.cancel()

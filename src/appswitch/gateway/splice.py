@@ -44,7 +44,7 @@ Pipe = tuple[int, int]
 
 
 class Splices:
-    """Pairs of sockets between which data is forwarded. They share a pool of pipes; `count` is their number."""
+    """The `count` pairs of sockets between which data is forwarded. They share a pool of pipes."""
 
     def __init__(self, loop: EventLoop, counters: Counters, pipes: int = MAX_PIPES) -> None:
         self.loop, self.counters = loop, counters
@@ -233,9 +233,9 @@ class _Side:
         self._stop_watching()
         self.linger = Linger(
             self.splices.loop,
-            lambda: sum(tcp_queues.unacknowledged(sock) for sock in socks if not has_failed(sock)),
-            lambda: False,
-            lambda _: self.close(reset=False),
+            remaining=lambda: sum(tcp_queues.unacknowledged(sock) for sock in socks if not has_failed(sock)),
+            may_expire=lambda: False,
+            done=lambda _: self.close(reset=False),
         )
         self.linger.check()
 

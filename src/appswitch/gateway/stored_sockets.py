@@ -33,8 +33,7 @@ class StoredSockets:
             sock.shutdown(socket.SHUT_RDWR)
         self.send(messages.Forget(key))
 
-    def close_inherited(self) -> None:
-        """Close the inherited sockets that were not claimed."""
+    def close_unclaimed(self) -> None:
         while self.inherited:
             key, (first, *rest) = self.inherited.popitem()
             self.close(key, socket.socket(fileno=first))

@@ -31,7 +31,8 @@ class WaitingClient:
         self._loop.forget(self._sock.fileno())
 
     def _check(self, _events: int) -> None:
-        if tcp.has_failed(self._sock) if self._may_half_close else not tcp.is_established(self._sock):
+        is_gone = tcp.has_failed(self._sock) if self._may_half_close else not tcp.is_established(self._sock)
+        if is_gone:
             self.stop()
             if self._may_half_close and tcp_queues.unread(self._sock):
                 self._timer = self._loop.call_later(LINGER_TIMEOUT, self._on_disconnect)

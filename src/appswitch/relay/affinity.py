@@ -23,7 +23,6 @@ class PinnedInstance:
         self.is_local = self._host == OWN_HOST_ID
 
     def owns(self, row: Service) -> bool:
-        """Return whether the service row belongs to this program."""
         return program_of(row.instance) == self.program and host_id(row.host) == self._host
 
 

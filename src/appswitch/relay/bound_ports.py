@@ -45,10 +45,8 @@ log = logging.getLogger("appswitch.relay")
 
 
 class BoundPorts:
-    """Tracks the bound UDP ports of all programs.
-
-    `on_query` receives workers' queries about TCP listeners, which use the same socket, and a function that sends the
-    answer. `on_ports` receives a program and all the ports that it serves beyond loopback.
+    """`on_query` receives workers' queries about TCP listeners, which use the same socket, and a function that sends
+    the answer. `on_ports` receives a program and all the ports that it serves beyond loopback.
     """
 
     def __init__(

@@ -45,7 +45,7 @@ class UdpFlow:
     owner: Owner
     last_seen: float
     expires_at: float
-    keys: list[tuple[Owner, Key]] = field(default_factory=list)  # of each hop, the first datagram's first
+    keys: list[tuple[Owner, Key]] = field(default_factory=list)  # of its hops; the first is the initiator's
     peer: Any = None  # the other side, if it is on another host
     parties: FlowParties | None = None  # kept so that a later policy can be applied, if this host knows both
     at_engine_address: bool = False  # it goes to an address that a container engine assigned, not to a virtual IP
@@ -151,8 +151,7 @@ class FlowTable:
         With `any_port`, the owner may also send them from other source ports (see `find_any_port`).
         """
         hops = self._hops[owner]
-        old = hops.get(key)
-        if old is not None:
+        if (old := hops.get(key)) is not None:
             self.drop(old.flow)
         hop = hops[key] = Hop(flow, to, rewrite)
         flow.keys.append((owner, key))
@@ -170,8 +169,7 @@ class FlowTable:
             del self._started_by[flow.owner]
         self._on_drop(flow)
         for owner, key in flow.keys:
-            hop = self._hops[owner].pop(key, None)
-            if hop is not None:
+            if (hop := self._hops[owner].pop(key, None)) is not None:
                 self._remove_any_port_hop(owner, _without_source_port(key), hop)
                 self._on_hop_removed(hop.to)
         flow.keys = []

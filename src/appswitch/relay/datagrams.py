@@ -61,7 +61,7 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 _MAX_FRAGMENTED = 8  # datagrams of one program whose fragments are in progress
-_MAX_ROUND_ROBINS = 65536
+_MAX_ROUND_ROBINS = 65536  # ports of services whose round-robin position is remembered
 
 
 class UdpRouter:
@@ -136,7 +136,7 @@ class UdpRouter:
             self.gateways.on_dns_answer(received)
         elif received.kind != TELL:  # TELL is the answer to one of this relay's queries
             self._remote.on_datagram(received, address, time.monotonic())
-        elif len(received.payload) == TCP_QUERY_SIZE + 1:
+        elif len(received.payload) == TCP_QUERY_SIZE + 1:  # an answer repeats its query, and adds one byte
             self._listener_queries.on_answer(received)
         else:
             self._receiver_queries.on_answer(received, time.monotonic())
@@ -165,9 +165,8 @@ class UdpRouter:
         self._publish_endpoint()
 
     def _publish_endpoint(self) -> None:
-        """Publish the endpoint at which other hosts reach this relay."""
         self._bound_ports.on_endpoint_change()
-        if self._table.relay("") != self._relays.endpoint:
+        if self._table.relay("") != self._relays.endpoint:  # "" means this host
             self._table.set_relay("", self._relays.endpoint)
 
     def attach(self, program: RelayProgram) -> None:
@@ -225,8 +224,7 @@ class UdpRouter:
         now = time.monotonic()
         key = packets.key(packet)
         if key is None:  # a later fragment follows the first one
-            fragment_state = program.fragments.get(packets.fragment_key(packet))
-            if fragment_state is not None:
+            if fragment_state := program.fragments.get(packets.fragment_key(packet)):
                 self._send(program, packet, *fragment_state, now=now)
             return False
         hop = self._flows.find(program.id, key, now)
@@ -264,7 +262,8 @@ class UdpRouter:
         assert identity is not None
         hop.flow.checked_version = self._table.version()
         pinned, destination = self.affinity.pinned(program, key), packets.table_form(packet.destination)
-        if pinned is None or vip_and_destination(identity, destination)[0] == identity.vip:
+        vip, _ = vip_and_destination(identity, destination)
+        if pinned is None or vip == identity.vip:
             return True
         rows, known = self._receivers(program, packet.four_tuple)
         lookup = self._routes.lookup(program.caller, destination, packet.port, UDP, rows, known=known)
@@ -350,7 +349,7 @@ class UdpRouter:
             for row in instances:
                 if row.remote:
                     hop = self._remote.begin(program, sent, row, decision, now)
-                elif (server := self._program(row)) is None:
+                elif (server := self._local_program(row)) is None:
                     continue
                 elif bound_port is None:
                     hop = self._local.begin(program, sent, server, decision, now)
@@ -437,7 +436,7 @@ class UdpRouter:
         # A remote row is usable only if it has the epoch and the address (`real`) of its host's relay.
         return [row for row in rows if not row.cookie and (not row.remote or (row.epoch and row.real[0]))], known
 
-    def _program(self, row: Service) -> RelayProgram | None:
+    def _local_program(self, row: Service) -> RelayProgram | None:
         return next((other for other in self._by_vip.get(row.vip, ()) if other.id == row.program), None)
 
     def _next_turn(self, vip: bytes, port: int) -> int:

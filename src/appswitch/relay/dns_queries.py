@@ -47,10 +47,7 @@ class _ScopedDirectory:
 
 
 class DnsQueries:
-    """Handles the DNS queries of all programs.
-
-    `decide` is `dns.answers.decide`, bound to the switch's settings. The `asker` is the program that sent a query.
-    """
+    """`decide` is `dns.answers.decide`, bound to the switch's settings. The `asker` is the program that queries."""
 
     def __init__(
         self,

@@ -30,15 +30,12 @@ _ADDRESS_SIZES = {dns.A: 4, dns.AAAA: 16}
 
 
 class DnsRecording:
-    """Observes the DNS answers that programs (askers) get.
-
-    A failed lookup becomes a flow record. These records have their own file, so they never displace denials.
-    """
+    """Observes what programs (askers) get. Failed lookups have their own file, so they never displace denials."""
 
     def __init__(self, timers: Timers, table: Table) -> None:
         self._table = table
         self._lookups: Lookups[RelayProgram] = Lookups()
-        self._timer, self._due = Timer(timers, self._report), math.inf
+        self._timer, self._due = Timer(timers, self._report_failures), math.inf
         self._limiter_created_at = -math.inf
         self._limiter = LogLimiter(INTERVAL, MAX_FLOWS)
         self._similar: dict[str, list[str]] = {}
@@ -89,8 +86,7 @@ class DnsRecording:
             self._due = due
             self._timer.start(max(0.0, due - time.monotonic()))
 
-    def _report(self) -> None:
-        """Record a flow for each lookup that has finally failed."""
+    def _report_failures(self) -> None:
         now, self._due = time.monotonic(), math.inf
         failures = self._lookups.take_failures(now)
         self._wake_at(self._lookups.next_due())
@@ -110,7 +106,7 @@ class DnsRecording:
             self._similar, self._similar_until = {}, now + INTERVAL
         if name not in self._similar and len(self._similar) < MAX_SEARCHES:
             service_names = _known_names(self._table, self._table.version())
-            self._similar[name] = similar_names(name, service_names, 8, 0.7)
+            self._similar[name] = similar_names(name, service_names, limit=8, cutoff=0.7)
         access = self._table.policy.access()
         client = access.party(asker.identity)
         for other in self._similar.get(name, ()):

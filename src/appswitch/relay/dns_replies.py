@@ -32,7 +32,8 @@ class DnsReplyCache:
             self._replies.clear()
         if (cached := self._replies.get(_key(asker, query))) is None:
             return None
-        (reply, partial_sum), port, dns_id = cached, query[_SOURCE_PORT:_PORT], query[MESSAGE_OFFSET:_FLAGS]
+        reply, partial_sum = cached
+        port, dns_id = query[_SOURCE_PORT:_PORT], query[MESSAGE_OFFSET:_FLAGS]
         checksum = 0xFFFF - (partial_sum + int.from_bytes(port) + int.from_bytes(dns_id)) % 0xFFFF  # RFC 1624
         return b"".join((reply[:_PORT], port, reply[_LENGTH:_CHECKSUM], checksum.to_bytes(2), dns_id, reply[_FLAGS:]))
 

@@ -37,8 +37,6 @@ Resolve = Callable[[bytes, int, bytes | None, Callable[[bytes | None], None]], N
 
 
 class DnsStreams:
-    """Listens for workers' handovers, and serves the DNS streams that they pass."""
-
     def __init__(self, loop: EventLoop, path: str, resolve: Resolve) -> None:
         """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure."""
         self.loop, self._path, self.resolve = loop, path, resolve
@@ -67,7 +65,6 @@ class DnsStreams:
                 del self._programs[connection.program]
 
     def serve(self, sock: socket.socket, program: int, server: bytes | None) -> None:
-        """Serve DNS on `sock` for `program`, unless that program has too many streams."""
         if self._programs[program] >= MAX_PER_PROGRAM:
             log.info("connection of %s to DNS closed: it has %d already", program, MAX_PER_PROGRAM)
             sock.close()
@@ -77,10 +74,10 @@ class DnsStreams:
 
     def _on_accept(self, fd: int, _address: object) -> None:
         sock = socket.socket(fileno=fd)
-        credentials = sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12)
+        _, uid, _ = struct.unpack("3i", sock.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 12))  # struct ucred
         if len(self._open) >= MAX_CONNECTIONS:
             sock.close()
-        elif struct.unpack("3i", credentials)[1] != os.geteuid():
+        elif uid != os.geteuid():
             log.warning("connection to %s closed: it is another user's", self._path)
             sock.close()
         else:
@@ -208,7 +205,6 @@ class _Stream(_Connection):
         self._process()
 
     def _process(self) -> None:
-        """Resolve the buffered queries, send the available answers, and update the epoll events."""
         self._busy = True  # an immediate answer is only buffered, to avoid recursion
         for _ in range(MAX_PIPELINED):
             if self._is_full() or not self._has_query():

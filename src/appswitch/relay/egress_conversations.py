@@ -91,7 +91,6 @@ class EgressConversations:
             egress_socket.program.write(reply, packets.deferred_checksum(reply))
 
     def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
-        """Send the program an ICMP error for the errno that the host's network reported."""
         assert hop.rewrite is not None
         if code != errno.EMSGSIZE:
             program.refuse_earlier(hop.rewrite.reversed(), Reason.PORT if code == errno.ECONNREFUSED else Reason.HOST)

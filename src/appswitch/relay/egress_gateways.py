@@ -62,7 +62,7 @@ class DatagramGateways:
 
     def ask(self, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
         """Send a DNS query to a gateway, for a `Forwarder` of `resolvers`. The answer is never truncated."""
-        number = send.attempt & 0xFFFF
+        number = send.attempt & 0xFFFF  # sent as the source port; the address RESOLVER marks a DNS query
         if number in self._queries:
             raise OSError(errno.EBUSY, "too many questions")
         self._queries[number] = on_answer

@@ -55,7 +55,11 @@ class EgressSocket:
 
 
 class EgressSockets:
-    """Opens, reads and expires the egress sockets of all programs."""
+    """`on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
+
+    `is_open` returns whether the program still has its socket. `on_expire` must close an egress socket; it is called if
+    the program has closed its own, or has too many.
+    """
 
     def __init__(
         self,
@@ -64,11 +68,6 @@ class EgressSockets:
         is_open: Callable[[EgressSocket], bool],
         on_expire: Callable[[EgressSocket], None],
     ) -> None:
-        """`on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
-
-        `is_open` returns whether the program still has its socket. `on_expire` must close an egress socket; it is
-        called if the program has closed its own, or has too many.
-        """
         self._loop, self._on_receive, self._is_open, self._on_expire = loop, on_receive, is_open, on_expire
         #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
         self._open: dict[EgressSocket, Timer] = {}
@@ -169,7 +168,6 @@ class EgressSockets:
         return list(self._open)
 
     def _check_idle(self, egress: EgressSocket) -> None:
-        """Close the socket if it has been idle for `IDLE_TIMEOUT` and the program has closed its own."""
         remaining = egress.last_used + IDLE_TIMEOUT - self._loop.now()
         self._open[egress].start(remaining if remaining > 0 else IDLE_TIMEOUT)
         if remaining <= 0 and not self._is_open(egress):

@@ -58,8 +58,6 @@ class EnginePeer(NamedTuple):
 
 @dataclass(eq=False)
 class EnginePorts:
-    """The relay's sockets in the sandboxes."""
-
     _loop: EventLoop
     _table: Table
     _outcomes: Outcomes
@@ -82,7 +80,7 @@ class EnginePorts:
         for port in wanted - sockets.keys():
             self._release_port(program.sandbox_id, port)
             try:
-                sock = sockets[port] = _bind(program, port)
+                sock = sockets[port] = _bind_in_sandbox(program, port)
             except OSError as error:
                 log.error("UDP port %d of %s is not open at its engine's address: %s", port, program.name, error)
             else:
@@ -116,7 +114,8 @@ class EnginePorts:
             except OSError:
                 return
             client, client_port = socket.inet_aton(address[0]), address[1]
-            engine_address = _PKTINFO.unpack(ancillary[0][2])[1]
+            _, _, pktinfo = ancillary[0]
+            _, engine_address, _ = _PKTINFO.unpack(pktinfo)
             # The program's reply to port 53 would be treated as a DNS query.
             if self._is_forged(program, MAPPED + client) or client_port == _DNS_PORT:
                 continue
@@ -143,7 +142,8 @@ class EnginePorts:
 
         An engine's network may overlap the virtual range, so its own addresses are accepted.
         """
-        if is_loopback(client) or self._table.lookup(client, 0, UDP)[1]:
+        _, is_programs_address = self._table.lookup(client, 0, UDP)
+        if is_programs_address or is_loopback(client):
             return True
         return client in self._virtual_range and not (
             any(each.is_on_link(client) for each in program.attachments) or self._table.sandboxes.at(client, None)
@@ -163,8 +163,7 @@ class EnginePorts:
         return True
 
 
-def _bind(program: RelayProgram, port: int) -> socket.socket:
-    """Return a UDP socket bound to `port` in the program's sandbox."""
+def _bind_in_sandbox(program: RelayProgram, port: int) -> socket.socket:
     with program.outer_network():
         sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
     try:

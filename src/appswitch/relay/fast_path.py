@@ -1,8 +1,9 @@
 """The fast path: forwards datagrams of known conversations that need no rewriting.
 
 Only the conversation's key is read, because everything else was checked on its first datagram. Consecutive datagrams of
-one conversation are coalesced into a batch, which costs the receiver's kernel less than separate packets. A batch that
-a program sent is forwarded whole.
+one conversation are coalesced into a batch (one packet, as with UDP GSO), which costs the receiver's kernel less than
+separate packets. A batch that a program sent is forwarded whole. A frame is what is read from a program's device: an
+IP packet after a prefix, which has a virtio-net header and an Ethernet header if the kind of device uses them.
 """
 
 from __future__ import annotations
@@ -65,12 +66,12 @@ class FastPath:
         self._max_batch = 0
         self._shared_slices, self._shared_bytes = self._shared_slices4, (b"", b"")
 
-    def _common_prefixes(self, start: int, ethernet: bytes) -> dict[bytes, bool]:
+    def _common_prefixes(self, ip_size: int, ethernet: bytes) -> dict[bytes, bool]:
         """Return the common frame prefixes for an IP version, each with whether it allows coalescing."""
         link = ethernet if self._link_size else b""
         if not self._has_header:
             return {link: False}
-        offload = Unfinished(start)
+        offload = Unfinished(ip_size)
         return {vnet.pack(offload, len(link)) + link: True, vnet.pack(vnet.FINISHED, len(link)) + link: False}
 
     def forward(self, frame: bytes, now: float, more_follow: bool) -> int:
@@ -81,15 +82,15 @@ class FastPath:
         ip_offset = self._ip_offset
         if len(frame) < self._min_frame:
             return 0
-        first = frame[ip_offset]
-        if first == _PLAIN_V4:
-            offset = self._flags4
+        first_byte = frame[ip_offset]
+        if first_byte == _PLAIN_V4:
+            flags = self._flags4
             # Only unfragmented UDP qualifies.
-            if frame[self._protocol4] != UDP or frame[offset] & 0x3F or frame[offset + 1]:
+            if frame[self._protocol4] != UDP or frame[flags] & 0x3F or frame[flags + 1]:
                 return 0
             hop = self._hops.get(frame[self._key4])
             can_coalesce = self._prefixes4.get(frame[:ip_offset])
-        elif first >> 4 == 6 and frame[self._protocol6] == UDP:
+        elif first_byte >> 4 == 6 and frame[self._protocol6] == UDP:
             hop = self._hops.get(frame[self._key6])
             can_coalesce = self._prefixes6.get(frame[:ip_offset])
         else:
@@ -124,16 +125,14 @@ class FastPath:
             return 1
         if can_coalesce is None or type(to) is not RemotePeer:
             return 0
-        offset = ip_offset + (_V4 if first == _PLAIN_V4 else _V6)
-        if (
-            frame[offset + 4 : offset + 6] != (len(frame) - offset).to_bytes(2, "big")
-            or not self._remote.is_current(to)
-            or to.failing
-        ):
+        udp_offset = ip_offset + (_V4 if first_byte == _PLAIN_V4 else _V6)
+        has_exact_length = frame[udp_offset + 4 : udp_offset + 6] == (len(frame) - udp_offset).to_bytes(2, "big")
+        if not has_exact_length or not self._remote.is_current(to) or to.failing:
             return 0
         flow.last_seen = now
-        traffic_class = frame[ip_offset + 1] if first == _PLAIN_V4 else (first & 15) << 4 | frame[ip_offset + 1] >> 4
-        self._remote.relays.send(to, frame[offset + _UDP_HEADER :], traffic_class)
+        second_byte = frame[ip_offset + 1]
+        traffic_class = second_byte if first_byte == _PLAIN_V4 else (first_byte & 15) << 4 | second_byte >> 4
+        self._remote.relays.send(to, frame[udp_offset + _UDP_HEADER :], traffic_class)
         return 1
 
     def _fits_batch(self, frame: bytes) -> bool:
@@ -144,13 +143,13 @@ class FastPath:
         """Start a batch with this datagram. Return False if it cannot be coalesced."""
         ip_offset = self._ip_offset
         v4 = frame[ip_offset] == _PLAIN_V4
-        offset = ip_offset + (_V4 if v4 else _V6)
-        size = len(frame) - offset - _UDP_HEADER
+        udp_offset = ip_offset + (_V4 if v4 else _V6)
+        size = len(frame) - udp_offset - _UDP_HEADER
         # The length in the IP header must be exact. IPv4's includes that header, and IPv6's does not.
-        field, ip_length = (ip_offset + 2, len(frame) - ip_offset) if v4 else (ip_offset + 4, len(frame) - offset)
+        field, ip_length = (ip_offset + 2, len(frame) - ip_offset) if v4 else (ip_offset + 4, len(frame) - udp_offset)
         if not 0 < size <= _MAX_COALESCED_SIZE or int.from_bytes(frame[field : field + 2]) != ip_length:
             return False
-        if int.from_bytes(frame[offset + 4 : offset + 6], "big") != len(frame) - offset:
+        if int.from_bytes(frame[udp_offset + 4 : udp_offset + 6], "big") != len(frame) - udp_offset:
             return False
         self._buffered, self._hop, self._max_batch = [frame], hop, min(vnet.MAX_SEGMENTS, _MAX_PAYLOAD // size)
         self._shared_slices = first_slice, second_slice = self._shared_slices4 if v4 else self._shared_slices6
@@ -168,10 +167,10 @@ class FastPath:
             if len(buffered) == 1:
                 os.write(hop.to.fd, buffered[0])
                 return
-            start = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
-            offset = self._ip_offset + start
-            offload = Unfinished(start, len(buffered[0]) - offset - _UDP_HEADER)
-            parts = batches.coalesce(buffered, self._ip_offset, offset)
+            ip_size = _V4 if buffered[0][self._ip_offset] == _PLAIN_V4 else _V6
+            udp_offset = self._ip_offset + ip_size
+            offload = Unfinished(ip_size, len(buffered[0]) - udp_offset - _UDP_HEADER)
+            parts = batches.coalesce(buffered, self._ip_offset, udp_offset)
             parts[0] = vnet.pack(offload, self._link_size) + buffered[0][vnet.SIZE : self._ip_offset] + parts[0]
             os.writev(hop.to.fd, parts)
 
@@ -182,12 +181,12 @@ class FastPath:
         if not self._has_header or (link and frame[ip_offset - link : ip_offset] != ethernet):
             return 0
         offload = vnet.unpack(frame[: vnet.SIZE], link)
-        start = _V4 if frame[ip_offset] == _PLAIN_V4 else _V6
-        length = len(frame) - ip_offset - start
-        if not offload.segment or not packets.is_valid_offload(offload, start, length):
+        ip_size = _V4 if frame[ip_offset] == _PLAIN_V4 else _V6
+        length = len(frame) - ip_offset - ip_size
+        if not offload.segment or not packets.is_valid_offload(offload, ip_size, length):
             return 0
-        offset = ip_offset + start
-        if frame[offset + 4 : offset + 6] != length.to_bytes(2, "big"):
+        udp_offset = ip_offset + ip_size
+        if frame[udp_offset + 4 : udp_offset + 6] != length.to_bytes(2, "big"):
             return 0
         self.flush()
         count = -(-(length - _UDP_HEADER) // offload.segment) or 1

@@ -46,8 +46,6 @@ log = logging.getLogger("appswitch.relay")
 
 
 class Loopback:
-    """Maintains the routing rules of all programs, grouped by virtual IP."""
-
     def __init__(self, timers: Timers, run_dir: str) -> None:
         self._timers = timers
         #: Called when a program's bound ports must be read again, with the ports whose bind(2) was never confirmed.
@@ -78,9 +76,8 @@ class Loopback:
 
     def attach(self, program: RelayProgram) -> None:
         """Register a program. Its bound sockets are reported later, through `set_bound`."""
-        if program.identity is None or program.rule_socket is None or program.diag is None:
-            return
-        self._add(program, Rules(program.rule_socket, used=program.identity.vip in self._previously_shared))
+        if program.identity is not None and program.rule_socket is not None and program.diag is not None:
+            self._add(program, Rules(program.rule_socket, used=program.identity.vip in self._previously_shared))
 
     def _add(self, program: RelayProgram, rules: Rules) -> None:
         assert program.identity is not None
@@ -178,7 +175,7 @@ class Loopback:
         """Recompute where the program receives datagrams, and update the group's rules if that has changed."""
         assert program.identity is not None
         vip = program.identity.vip
-        announced = (Socket(ANY, port, True) for port in self._announced.get(program, ()))
+        announced = (Socket(ANY, port, dual=True) for port in self._announced.get(program, ()))
         sockets = (*self._sockets[program], *announced)
         endpoints = loopback_rules.bound_endpoints(vip, sockets, _engine_addresses(program), dns=program.engine_first)
         if endpoints != self._endpoints[vip][program]:
@@ -194,7 +191,7 @@ class Loopback:
                 self._schedule_retry(program, rules, error)
 
     def _plan(self, vip: bytes) -> dict[RelayProgram, frozenset[RoutingRule]]:
-        """Compute each program's rules. Each sandbox is planned alone, with one stand-in (None) for all others."""
+        """Compute each program's rules, by sandbox. There, the member None has the endpoints of all other sandboxes."""
         group = self._endpoints.get(vip, {})
         sandboxes: defaultdict[int, dict[RelayProgram | None, frozenset[LocalEndpoint]]] = defaultdict(dict)
         for program, endpoints in group.items():

@@ -171,6 +171,5 @@ class PortAliases(Generic[Owner]):
         return next((port for port in self._by_port if port not in taken), None)
 
     def _forget(self, alias: int) -> None:
-        client = self._by_port.pop(alias, None)
-        if client is not None:
+        if (client := self._by_port.pop(alias, None)) is not None:
             self._by_client.pop(client, None)

@@ -21,8 +21,6 @@ from appswitch.table.store import Table
 
 
 class Neighbours:
-    """Applies routing and policy to the queries and pings that the relay sends on a container's behalf."""
-
     def __init__(self, table: Table, routes: Routes, outcomes: Outcomes) -> None:
         self._table, self._routes, self._outcomes = table, routes, outcomes
         self._limiter = LogLimiter(interval=DENIAL_TTL)

@@ -27,8 +27,6 @@ _READS_PER_EVENT = 64
 
 @dataclass(slots=True)
 class _Pinger:
-    """A program's raw socket, and the requests that it has sent."""
-
     sock: socket.socket
     idle_timer: Timer
     #: Maps the address actually pinged, followed by the ICMP identifier, to the request's destination and source.
@@ -43,7 +41,7 @@ class Pings:
         self._pingers: dict[RelayProgram, _Pinger] = {}
 
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
-        """Forward or deny an echo request. Return False if the packet is none, or cannot be sent."""
+        """Forward or deny an echo request. Return False for any other packet, or if it cannot be sent."""
         request = packet.transport
         is_echo = packet.protocol == ICMP and request.startswith(_ECHO_REQUEST) and len(request) >= _HEADER_SIZE
         if not is_echo or packet.is_fragment or len(packet.source) != 4 or program.engine_socket is None:

@@ -1,6 +1,6 @@
 """Pins: a small value for each UDP conversation, stored in a file that the next relay or gateway process reads.
 
-They let a conversation keep its instance across a restart. The file is an array of records: the digest of a key, then
+They let a conversation keep its server across a restart. The file is an array of records: the digest of a key, then
 its value. A free record is all zeros. Every change is written immediately, so the pins also survive SIGKILL. If the
 disk is full, they last only as long as the process.
 """
@@ -21,7 +21,6 @@ log = logging.getLogger("appswitch.relay")
 
 
 def digest(key: bytes) -> bytes:
-    """Hash a key into the fixed-size form that `Pins` takes."""
     return blake2b(key, digest_size=DIGEST_SIZE).digest()
 
 

@@ -136,7 +136,6 @@ class ReceiverQueries:
             self._on_refused(query, Reason.POLICY if query.denied else Reason.PORT, now)
 
     def cancel_all(self, program: RelayProgram) -> None:
-        """Cancel the queries of a program that has ended, and drop their packets."""
         for query in list(self._by_program.get(program.id, {}).values()):
             self._remove(query)
 

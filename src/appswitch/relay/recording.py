@@ -30,7 +30,6 @@ class ConversationRecorder:
         self._outcomes.add(self._flow(program, packet).decided(decision), self._started_at)
 
     def found_remotely(self, program: RelayProgram, packet: Packet, host: str, instance: int) -> None:
-        """Record a conversation whose receiver was found by asking other hosts."""
         self._outcomes.add(self._flow(program, packet)._replace(transport="remote", host=host, instance=instance))
 
     def rejected(self, program: RelayProgram, packet: Packet, decision: Deny | Refuse) -> None:
@@ -42,7 +41,6 @@ class ConversationRecorder:
         self._outcomes.rejected(program.identity, decision, (address, packet.port), flow)
 
     def refused_remotely(self, program: RelayProgram, packet: Packet, reason: Reason) -> None:
-        """Record a conversation that the other hosts refused when they were asked for a receiver."""
         if reason is Reason.POLICY:
             self._outcomes.add(self._flow(program, packet).denied("the policy of the server's host"))
         elif reason is Reason.PORT:

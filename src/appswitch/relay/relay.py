@@ -46,8 +46,6 @@ log = logging.getLogger("appswitch.relay")
 
 
 class Relay:
-    """Owns the event loop and the attached programs, and dispatches their packets."""
-
     def __init__(
         self,
         control: socket.socket,
@@ -177,9 +175,9 @@ class Relay:
     # ---- Packets ----
 
     def _on_device(self, program: RelayProgram, _events: int) -> None:
-        """Read and handle the packets that a program has sent, up to its budget for this iteration."""
         # If packets come one at a time, a second read that finds nothing costs more than another iteration.
-        budget = PACKET_BUDGET if program.last_iteration == self._iteration - 1 or program.offload_deadline else 1
+        is_busy = program.last_iteration == self._iteration - 1
+        budget = PACKET_BUDGET if is_busy or program.offload_deadline else 1
         program.last_iteration = self._iteration
         fast_path = self._datagrams.fast_paths.get(program.id)
         now, drained = time.monotonic(), False
@@ -205,7 +203,9 @@ class Relay:
                 continue
             packet = _parse_frame(program.kind, frame)
             if packet is not None and not packets.is_multicast_or_broadcast(packet.destination):
-                budget -= NEW_CONVERSATION_COST * self._on_packet(program, packet) + max(0, len(packet.payloads) - 1)
+                if self._on_packet(program, packet):
+                    budget -= NEW_CONVERSATION_COST
+                budget -= max(0, len(packet.payloads) - 1)  # a packet may be a batch of several datagrams
         if fast_path is not None:
             fast_path.flush()
         # Conversations move into the kernel once the queue is empty, so that later datagrams overtake none.
@@ -220,7 +220,7 @@ class Relay:
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not _is_own_server(program, packet):
             server, deliver = packets.table_form(packet.destination), partial(_deliver_to_device, program, packet)
             for query in packet.payloads:
-                cacheable = self._queries.resolve(query, program.id, program, server, False, deliver)
+                cacheable = self._queries.resolve(query, program.id, program, server, over_tcp=False, deliver=deliver)
                 if cacheable and len(packet.payloads) == 1 and (reply := packets.udp_reply(packet, cacheable)):
                     self._reply_cache.put(program.id, packet.raw, reply)
             if packet.payloads:
@@ -256,14 +256,14 @@ class Relay:
     # ---- DNS ----
 
     def _on_dns_socket(self, program: RelayProgram, sock: socket.socket, _events: int) -> None:
-        """Resolve the queries at one of the program's DNS sockets on loopback."""
         server = pack(sock.getsockname()[0]) if program.engine_first else None
         for _ in range(PACKET_BUDGET):
             try:
                 query, client = sock.recvfrom(dns.MAX_SIZE, socket.MSG_DONTWAIT)
             except OSError:  # nothing more to read, or an ICMP error because a client did not wait for its answer
                 return
-            self._queries.resolve(query, program.id, program, server, False, partial(_deliver_to_socket, sock, client))
+            deliver = partial(_deliver_to_socket, sock, client)
+            self._queries.resolve(query, program.id, program, server, over_tcp=False, deliver=deliver)
 
     def _answer_from_cache(self, program: RelayProgram, frame: bytes) -> bool:
         """Answer a DNS query from the reply cache. Return False on a miss."""
@@ -277,7 +277,7 @@ class Relay:
         return True
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
-        self._queries.resolve(query, program, self._programs.get(program), server, True, deliver)
+        self._queries.resolve(query, program, self._programs.get(program), server, over_tcp=True, deliver=deliver)
 
 
 def _deliver_to_device(program: RelayProgram, query: packets.Packet, answer: bytes | None) -> None:

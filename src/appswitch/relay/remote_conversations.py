@@ -308,7 +308,6 @@ def _reply_peer(received: Datagram, address: tuple[str, int], kind: int) -> Remo
 
 
 def _sender(received: Datagram) -> Party:
-    """Return the datagram's sender as policy sees it."""
     return remote_client(received.party, received.source, received.tags, received.destination)
 
 

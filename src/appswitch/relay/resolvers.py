@@ -113,22 +113,21 @@ class Resolvers:
         # After `docker network connect`, Docker gives a container on its default bridge the embedded resolver.
         if DOCKER_BRIDGE in networks and len(networks) > 1 and DOCKER_DNS not in resolvers:
             resolvers.insert(0, DOCKER_DNS)
-        cached = self._container_forwarders.get(program.id)
-        if cached is None or cached[0] != resolvers:
+        old_resolvers, forwarder = self._container_forwarders.get(program.id, (None, None))
+        if forwarder is None or old_resolvers != resolvers:
             servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in resolvers))
             # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
             cache = Cache(entries=0) if program.engine_first or DOCKER_DNS in resolvers else None
             attempt = partial(self._send_from_engine, program)
             forwarder = Forwarder(self._loop, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
-            cached = self._container_forwarders[program.id] = resolvers, forwarder
-        return cached[1]
+            self._container_forwarders[program.id] = resolvers, forwarder
+        return forwarder
 
     def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
         with program.outer_network():
             return open_socket(self._loop, send, on_answer)
 
     def forget(self, program_id: int) -> None:
-        """Drop the forwarder and the pending queries of a program that has ended."""
         self._container_forwarders.pop(program_id, None)
         for forwarder in self._busy:
             forwarder.forget(program_id)

@@ -38,7 +38,7 @@ def sender_program(map_fd: int, hub_ifindex: int, veth_ifindex: int, *, ethernet
     packets of `as0` already have Ethernet headers.
     """
     asm = Assembler()
-    asm.mov(R6, R1)
+    asm.mov(R6, R1)  # calls preserve R6 to R8: the packet, the map's value, and the time
     _emit_lookup(asm, map_fd, hub_ifindex, _ETHERNET_SIZE if ethernet else 0, "pass")
     asm.mov(R7, R0)
     asm.call(_KTIME)
@@ -47,7 +47,7 @@ def sender_program(map_fd: int, hub_ifindex: int, veth_ifindex: int, *, ethernet
         asm.mov(R1, R6)
         asm.mov(R2, _ETHERNET_SIZE)
         asm.mov(R3, 0)
-        asm.call(_CHANGE_HEAD)
+        asm.call(_CHANGE_HEAD)  # make room for an Ethernet header
         asm.jump("pass", "!=", R0, 0)
     asm.store_bytes(R10, _STACK_ETHERNET, MAC_ADDRESS * 2)
     asm.load(R1, R6, _SKB_PROTOCOL, 4)
@@ -57,7 +57,7 @@ def sender_program(map_fd: int, hub_ifindex: int, veth_ifindex: int, *, ethernet
     asm.address(R3, _STACK_ETHERNET)
     asm.mov(R4, _ETHERNET_SIZE)
     asm.mov(R5, 0)
-    asm.call(_STORE_BYTES)
+    asm.call(_STORE_BYTES)  # copy the Ethernet header, built on the stack, into the packet
     asm.jump("drop", "!=", R0, 0)
     asm.store(R7, _VALUE_LAST_SEEN, R8, 8)
     asm.mov(R1, 1)
@@ -76,7 +76,7 @@ def hub_program(map_fd: int) -> bytes:
     asm = Assembler()
     asm.mov(R6, R1)
     _emit_lookup(asm, map_fd, None, _ETHERNET_SIZE, "drop")
-    asm.load(R1, R0, 0, 4)
+    asm.load(R1, R0, 0, 4)  # the receiver's ifindex
     asm.mov(R2, 0)
     asm.call(_REDIRECT_PEER)
     asm.exit()
@@ -105,7 +105,7 @@ def _emit_lookup(asm: Assembler, map_fd: int, hub_ifindex: int | None, packet_of
     asm.jump(on_miss, "!=", R1, socket.htons(_IPV6))
 
     header = _KEY_ADDRESSES - 8
-    _emit_load(asm, packet_offset, header, 44, on_miss)
+    _emit_load(asm, packet_offset, header, 44, on_miss)  # the IPv6 header and both ports
     asm.load(R1, R10, header + 6, 1)
     asm.jump(on_miss, "!=", R1, _UDP)
     asm.store(R10, _STACK_KEY + 4, 6, 4)
@@ -113,14 +113,14 @@ def _emit_lookup(asm: Assembler, map_fd: int, hub_ifindex: int | None, packet_of
 
     asm.label("v4")
     header = _KEY_ADDRESSES - 12
-    _emit_load(asm, packet_offset, header, 24, on_miss)
+    _emit_load(asm, packet_offset, header, 24, on_miss)  # the IPv4 header and both ports
     asm.load(R1, R10, header, 1)
     asm.jump(on_miss, "!=", R1, 0x45)  # version 4, no options
     asm.load(R1, R10, header + 9, 1)
     asm.jump(on_miss, "!=", R1, _UDP)
     asm.load(R1, R10, header + 6, 2)
     asm.jump(on_miss, "&", R1, socket.htons(0x3FFF))  # a fragment
-    for offset in range(12, 36, 4):
+    for offset in range(12, 36, 4):  # pad the key with zeros
         asm.store(R10, _KEY_ADDRESSES + offset, 0, 4)
     asm.store(R10, _STACK_KEY + 4, 4, 4)
 

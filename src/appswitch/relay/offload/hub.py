@@ -72,7 +72,6 @@ class Hub:
             self._thread.start()
 
     def remove_veth(self, veth: Veth) -> None:
-        """Detach and delete the veth of a program that has ended or no longer needs it."""
         os.close(veth.link_fd)
         self._jobs.put(lambda: self._delete(veth))
 

@@ -30,15 +30,13 @@ MAX_PACKET_SIZE = 16000
 _DRAIN_TIMEOUT = 0.25
 #: The size of the map: two entries per conversation, about 10 MB when full. The relay forwards the rest.
 _MAX_ENTRIES = 65536
+_LAST_SEEN, _COUNT = 1, 2  # fields of the map's `VALUE`
 
 log = logging.getLogger("appswitch.relay")
 
 
 class Offload:
-    """Maintains the BPF map and the programs' veths.
-
-    `flow.offload_countdown` is the number of packets until the relay calls `on_packet`: 1 means the next, 0 never.
-    """
+    """`flow.offload_countdown` is the number of packets until the relay calls `on_packet`: 1 is the next, 0 never."""
 
     def __init__(self, loop: EventLoop, stats: Stats) -> None:
         self._stats = stats
@@ -115,22 +113,21 @@ class Offload:
     def last_seen(self, flow: UdpFlow) -> float:
         """Return the monotonic time at which the kernel last forwarded a datagram of the conversation, or 0."""
         values = [self._map.get(entry.key) for entry in self._plan.entries(flow)]
-        return max((VALUE.unpack(value)[1] / 1e9 for value in values if value is not None), default=0.0)
+        return max((VALUE.unpack(value)[_LAST_SEEN] / 1e9 for value in values if value is not None), default=0.0)
 
     def forget(self, flow: UdpFlow) -> None:
         """Remove a conversation from the map, because it has ended or must return to the relay."""
         flow.offload_countdown = 0
         for entry in self._plan.remove_flow(flow):
-            value = self._map.take(entry.key)
-            if value is not None:
-                self._stats.add("datagrams_offloaded", VALUE.unpack(value)[2])
+            if (value := self._map.take(entry.key)) is not None:
+                self._stats.add("datagrams_offloaded", VALUE.unpack(value)[_COUNT])
 
     def _write_entry(self, flow: UdpFlow, entry: MapEntry) -> None:
         """Write one direction of a conversation into the map, keeping the entry's count if it exists."""
         if entry not in self._plan.entries(flow):
             return  # the conversation was forgotten, because another of its entries did not fit
         old = self._map.get(entry.key)
-        count = 0 if old is None else VALUE.unpack(old)[2]
+        count = 0 if old is None else VALUE.unpack(old)[_COUNT]
         try:
             self._map.put(entry.key, VALUE.pack(entry.hub_ifindex, time.monotonic_ns(), count))
             flow.offload_countdown = 1

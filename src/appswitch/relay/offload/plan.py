@@ -103,4 +103,4 @@ class OffloadPlan:
 
 def map_key(hub_ifindex: int, key: Key) -> bytes:
     """Return the BPF map's key for datagrams with this conntrack key from the program whose veth is `hub_ifindex`."""
-    return KEY.pack(hub_ifindex, 4 if len(key) == 12 else 6, key)
+    return KEY.pack(hub_ifindex, 4 if len(key) == 12 else 6, key)  # two IPv4 addresses and two ports take 12 bytes
