@@ -47,7 +47,7 @@ def diagnose_copy(record: CopyRecord, observation: Observation | None, *, has_ru
         elif not record.ended and row.state != status.FAILED:
             row = row._replace(state=status.STOPPED, detail="", pid=None, urls=[])
         rows.append(row)
-    for program in programs.values():
+    for program in programs.values():  # those that the record lacks
         if is_part(program) and not (program.managed and has_runner):
             rows = [row for row in rows if (row.label, row.state) != (program.label, status.STOPPED)]
             rows.append(_unrecorded_status(program, record.name))

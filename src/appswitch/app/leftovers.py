@@ -30,9 +30,11 @@ def pin_namespaces(run_dir: RunDir, copy_digest: str, programs: dict[ObservedPro
         threads = [process.thread for process in processes if process.namespace == program.namespace]
         if tree.pin(program.namespace, threads):
             pinned.append(program)
+    if not pinned:
+        return
     confirmed: set[int] = set()
     try:
-        confirmed = {program.number for program in observe(run_dir, copy_digest).programs} if pinned else confirmed
+        confirmed = {program.number for program in observe(run_dir, copy_digest).programs}
     finally:
         for program in pinned:
             if program.number not in confirmed:  # the namespace's number may have been reused
@@ -42,7 +44,7 @@ def pin_namespaces(run_dir: RunDir, copy_digest: str, programs: dict[ObservedPro
 def _find_running(run_dir: RunDir, record: CopyRecord) -> list[tuple[InstanceStatus, ProcessTree]]:
     """Return the parts that still run. The switch is asked first; the saved record supplies the rest."""
     recorded = {row.pid: row for row in record.parts if row.pid and record.is_of_this_boot}
-    by_label = {row.label: row._replace(name=row.key) for row in record.parts}
+    by_label = {row.label: row._replace(name=row.key) for row in record.parts}  # for pids that were never recorded
     running: dict[int, tuple[InstanceStatus, ProcessTree]] = {}
     with suppress(SwitchError):
         programs = [each for each in observe(run_dir, record.digest).own_programs(record.digest) if each.managed]

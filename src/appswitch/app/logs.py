@@ -48,23 +48,18 @@ def clean(text: str) -> str:
     return _CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2])
 
 
-class LogFile:
-    """The log file of one part, shared by all its instances."""
-
-    def __init__(self, directory: Path, key: str) -> None:
-        self._current, self._previous = _paths(directory, key)
-
-    def append(self, lines: Iterable[LogLine]) -> None:
-        """Append lines, rotating the file first if it would grow too large. Raises OSError if writing fails."""
-        data = "".join(
-            f"{stamp:.6f} {name} {_NOTE_MARK if note else _OUTPUT_MARK} {text}\n" for stamp, name, text, note in lines
-        )
-        encoded = data.encode(errors="backslashreplace")
-        with suppress(FileNotFoundError):
-            if os.path.getsize(self._current) + len(encoded) > MAX_LOG_SIZE:
-                os.replace(self._current, self._previous)
-        with open(self._current, "ab") as file:
-            file.write(encoded)
+def append(directory: Path, key: str, lines: Iterable[LogLine]) -> None:
+    """Append to the log that a part's instances share. Rotate it first if it would grow too large. Raises OSError."""
+    current, previous = _paths(directory, key)
+    data = "".join(
+        f"{stamp:.6f} {name} {_NOTE_MARK if note else _OUTPUT_MARK} {text}\n" for stamp, name, text, note in lines
+    )
+    encoded = data.encode(errors="backslashreplace")
+    with suppress(FileNotFoundError):
+        if os.path.getsize(current) + len(encoded) > MAX_LOG_SIZE:
+            os.replace(current, previous)
+    with open(current, "ab") as file:
+        file.write(encoded)
 
 
 def read(directory: Path, keys: Collection[str], tail: int | None, until: float = math.inf) -> Iterator[LogLine]:

@@ -20,32 +20,26 @@ APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PAR
 
 
 class Part(NamedTuple):
-    """One entry of an application file, ready to start. It is sent to the runner as a JSON list of its fields.
+    """One entry of an application file, ready to start. It is sent to the runner as a JSON list of its fields."""
 
-    `key` is its name in commands, such as `api` or `pay/api`, and `host` is the name of its virtual host. `options` and
-    `links` are passed to `appswitch run`. `needs` has the keys of its dependencies; `is_needed` is true if another part
-    depends on it. It is ready when it listens on one of `ports`, or on any port if that list is empty. `opens` has the
-    host's ports that are opened for it; with `opens_any`, so is every port that it listens on.
-    """
-
-    key: str
-    kind: str
-    host: str
+    key: str  # its name in commands, such as `api` or `pay/api`
+    kind: str  # RUN, ONCE (a step that ends) or EXTERNAL (an application that runs already)
+    host: str  # the name of its virtual host
     command: list[str]
     folder: str
     env: dict[str, str]
-    options: list[str]
-    links: dict[str, str]
-    needs: list[str]
+    options: list[str]  # for `appswitch run`, as are `links`
+    links: dict[str, str]  # aliases, and the names that they stand for
+    needs: list[str]  # the keys of its dependencies
     instances: int
     restart: str
     stop_signal: int
-    ready: str
-    ports: list[int]
-    health: str
-    opens: list[int]
-    opens_any: bool
-    is_needed: bool
+    ready: str  # when it counts as ready: LISTEN, START or AUTO
+    ports: list[int]  # listening on one of these makes it ready; if there are none, any port does
+    health: str  # the kind of its health check, such as "cmd", or ""
+    opens: list[int]  # the host's ports that are opened for it
+    opens_any: bool  # every port that it listens on is opened too
+    is_needed: bool  # another part depends on it
 
     @property
     def label(self) -> str:

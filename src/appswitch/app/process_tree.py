@@ -21,18 +21,16 @@ STEP_INTERVAL = 0.02
 
 
 class ProcessTree:
-    """The processes of one program. `root_pid` is the pid that `appswitch run` had.
-
-    `is_child` is true if that process is a child of this one, leads a session, and has not been reaped.
-    """
+    """The processes of one program. `root_pid` is the pid that `appswitch run` had."""
 
     def __init__(self, root_pid: int, *, is_child: bool) -> None:
-        self.root_pid, self._is_child = root_pid, is_child
+        self.root_pid = root_pid
+        self._is_child = is_child  # that process is a child of this one, leads a session, and has not been reaped
         #: The kernel reuses the inode number of a freed namespace immediately, so a descriptor keeps it alive.
         self.namespace, self._namespace_fd = 0, -1
         #: These sets hold values of `ProcessInfo.key`, which unlike pids are never reused.
-        self._known_keys: set[str] = set()
-        self._initial_keys: set[str] | None = None
+        self._known_keys: set[str] = set()  # the members at the last scan
+        self._initial_keys: set[str] | None = None  # the members when the stop began
         self._signalled: set[str] = set()
         self._stop_started_at, self._timeout = 0.0, STOP_TIMEOUT
         self.was_killed = False
@@ -42,7 +40,7 @@ class ProcessTree:
         """Open the namespace through one of `pids` and keep it open. Return False if none of them is in it."""
         for pid in pids:
             with suppress(OSError):
-                # Under the kernel generator, a cgroup identifies the program, and its mount namespace is held.
+                # With --generator kernel, a cgroup identifies the program, and its mount namespace is held.
                 by_cgroup = program_cgroup.of_group(pid) == namespace
                 fd = os.open(f"/proc/{pid}/ns/{'mnt' if by_cgroup else 'net'}", os.O_RDONLY)
                 if (program_cgroup.namespace_of(pid) if by_cgroup else os.fstat(fd).st_ino) == namespace:

@@ -22,23 +22,19 @@ FIRST_EPHEMERAL_PORT = 32768
 
 
 class ObservedProgram(NamedTuple):
-    """A program of this host. The field names are keys of the switch's reply.
-
-    `pid` is the pid that `appswitch run` had, and `file` is its tag `app.file`. `managed` is true if a runner started
-    it. `denial` says which of its claims the policy reserves for others.
-    """
+    """A program of this host. The field names are keys of the switch's reply."""
 
     number: int
-    pid: int
+    pid: int  # the pid that `appswitch run` had
     namespace: int
     uid: int
     name: str | None
     label: str | None
-    file: str | None
-    managed: bool
+    file: str | None  # its tag `app.file`, which is its copy's digest
+    managed: bool  # a runner started it
     health: str | None
     health_reason: str | None
-    denial: str | None = None
+    denial: str | None = None  # says which of its claims the policy reserves for others
 
 
 class ObservedListener(NamedTuple):
@@ -55,23 +51,18 @@ class ObservedListener(NamedTuple):
 
 
 class Observation(NamedTuple):
-    """A snapshot of what the switch knows about an application.
+    """A snapshot of what the switch knows about an application."""
 
-    `hosts` maps each name to the hosts that run it, where "" is this host. `stopped` has the numbers of the programs
-    that `appswitch stop` has ended.
-    """
-
-    cluster: bool = False
+    cluster: bool = False  # this host is in a cluster
     programs: tuple[ObservedProgram, ...] = ()
     listeners: tuple[ObservedListener, ...] = ()
-    hosts: dict[str, list[str]] = {}
-    stopped: tuple[int, ...] = ()
+    hosts: dict[str, list[str]] = {}  # the hosts that run each name, where "" is this host
+    stopped: tuple[int, ...] = ()  # the numbers of the programs that `appswitch stop` has ended
 
     def listeners_of(self, program: ObservedProgram) -> list[ObservedListener]:
         return [listener for listener in self.listeners if not listener.host and listener.program == program.number]
 
     def own_programs(self, copy_digest: str) -> list[ObservedProgram]:
-        """Return this user's programs that belong to the copy with this digest."""
         return [program for program in self.programs if program.file == copy_digest and program.uid == os.geteuid()]
 
 

@@ -1,7 +1,4 @@
-"""The client side of the connection from an `appswitch app` command to an application's background process (*runner*).
-
-`runner.server` describes the protocol.
-"""
+"""An `appswitch app` command's connection to an application's background process (*runner*). See `runner.server`."""
 
 from __future__ import annotations
 

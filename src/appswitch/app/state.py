@@ -27,17 +27,13 @@ _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
 
 class CopyRecord(NamedTuple):
-    """The contents of status.json, whose keys are these field names.
-
-    `distributed` is true if the copy was started with --only. `ended` is true once its runner has stopped everything
-    and exited. `boot` is the kernel's boot ID.
-    """
+    """The contents of status.json, whose keys are these field names."""
 
     name: str
     file: str
-    distributed: bool = False
-    ended: bool = False
-    boot: str = ""
+    distributed: bool = False  # the copy was started with --only
+    ended: bool = False  # its runner has stopped everything and exited
+    boot: str = ""  # the kernel's boot ID
     parts: Sequence[InstanceStatus] = ()
 
     @property
@@ -50,8 +46,6 @@ class CopyRecord(NamedTuple):
 
 
 class StateDir:
-    """The state directory of the copy `name`."""
-
     def __init__(self, run_dir: RunDir, name: str, environ: Mapping[str, str]) -> None:
         self.run_dir, self.name = run_dir, name
         self.path = _base_dir(run_dir, environ) / name

@@ -18,24 +18,20 @@ MAX_FAILED_STARTS = 3
 
 
 class InstanceStatus(NamedTuple):
-    """The status of one instance of a part. The field names are JSON keys.
+    """The status of one instance of a part. The field names are JSON keys."""
 
-    `name` is the part's key, plus a number if it has several instances. `process` is the `ProcessInfo.key` of `pid`.
-    `failures` counts consecutive failures, and `last_lines` is the end of the output before the last one.
-    """
-
-    key: str
-    name: str
-    label: str
+    key: str  # the part's name in commands
+    name: str  # the key, plus a number if the part has several instances
+    label: str  # the part's name in the switch's listings
     needs: Sequence[str]
     state: str
     detail: str
     pid: int | None
-    process: str | None = None
+    process: str | None = None  # the `ProcessInfo.key` of `pid`
     namespace: int = 0
     urls: Sequence[str] = ()
-    failures: int = 0
-    last_lines: Sequence[str] = ()
+    failures: int = 0  # consecutive ones
+    last_lines: Sequence[str] = ()  # the end of the output before the last failure
     stop_signal: int = signal.SIGTERM
 
     @classmethod

@@ -21,18 +21,14 @@ _STOP_IF_RUNNING = '[ -z "$MAINPID" ] || exec "$0" "$@" --pid "$MAINPID"'
 
 
 class UnitSettings(NamedTuple):
-    """Describes how the units are installed.
+    """Describes how the units are installed."""
 
-    `command` runs appswitch, `switch` has the options that select the switch, and `path` is the value of PATH. `user`
-    and `group` apply to system units only.
-    """
-
-    command: Sequence[str]
-    switch: Sequence[str]
-    path: str
-    is_system: bool
-    wants_switch: bool
-    user: str | None = None
+    command: Sequence[str]  # runs appswitch
+    switch: Sequence[str]  # the options that select the switch
+    path: str  # the value of PATH
+    is_system: bool  # they are system units, not a user's
+    wants_switch: bool  # the switch has a unit, which they depend on
+    user: str | None = None  # for system units only, as is `group`
     group: str | None = None
 
 

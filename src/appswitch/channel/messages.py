@@ -157,8 +157,8 @@ class AttachDevice(Message, op="attach_device"):
     """Gives the relay a program's device, which carries only DNS without `identity`. `answer` asks for `Attached`."""
 
     number: int
-    kind: str
-    vips: list[str]
+    kind: str  # the device's type, for `linux.device`
+    vips: list[str]  # the program's virtual IPs
     device: Fd
     dns: Sequence[Fd] = ()  # UDP sockets on the program's loopback, port 53
     diag: Fd | None = None
@@ -172,7 +172,7 @@ class AttachDevice(Message, op="attach_device"):
     weight: int = 1
     since: float = 0.0
     container: Container | None = None
-    engine: Fd | None = None
+    engine: Fd | None = None  # as in `AttachProgram`
     answer: bool = False
 
 
@@ -235,12 +235,10 @@ class StartRouter(Message, op="start_router"):
     """The router's first message, answered like `Join`. `starting` is false if only the router was restarted."""
 
     membership: dict[str, Any]
-    must_join: bool
+    must_join: bool  # the start fails unless a seed admits this host
     starting: bool
     rejoin: bool
-    #: The path of the file that stores `membership`. It keeps this name, because a released supervisor may start a
-    #: newer router.
-    memory: str
+    memory: str  # the path of the file of `membership`; not renamed, as a released supervisor may start a newer router
 
 
 class Join(Message, op="join"):
@@ -251,7 +249,7 @@ class Join(Message, op="join"):
 
 
 class RingApplied(Message, op="ring_applied"):
-    """This key ring is saved, and every process of this host uses it."""
+    """This key ring (the cluster's encryption keys) is saved, and every process of this host uses it."""
 
     ring: dict[str, Any]
 

@@ -9,7 +9,10 @@ from pathlib import Path
 _MAGIC, _VERSION = 0xED0CDAED, 2
 #: A meta page, after the page header: magic, version, page size, root page and transaction ID.
 _META = struct.Struct("=16xIII4xQ24xQ")
-_PAGE_HEADER, _BRANCH_ELEMENT, _LEAF_ELEMENT, _BUCKET_HEADER = map(struct.Struct, ("=8xHH4x", "=8xQ", "=4xIII", "=Q8x"))
+_PAGE_HEADER = struct.Struct("=8xHH4x")  # flags, number of elements
+_BRANCH_ELEMENT = struct.Struct("=8xQ")  # child page
+_LEAF_ELEMENT = struct.Struct("=4xIII")  # offset of the key, key size, value size
+_BUCKET_HEADER = struct.Struct("=Q8x")  # root page
 _IS_BRANCH = 1
 _MAX_ATTEMPTS = 20
 
@@ -20,7 +23,7 @@ def read(path: Path, *buckets: str) -> dict[bytes, bytes]:
         for _ in range(_MAX_ATTEMPTS):
             with path.open("rb", buffering=0) as file:
                 data = file.read()
-                page_size = _META.unpack_from(data)[2]
+                _, _, page_size, _, _ = _META.unpack_from(data)
                 file.seek(0)
                 # A transaction's pages are only reused after the next one has changed one of the two meta pages.
                 if file.read(2 * page_size) == data[: 2 * page_size]:

@@ -1,7 +1,4 @@
-"""Reads what Docker knows about a container and its networks, mostly from Docker's files.
-
-An inspect by the API would block until the container has started.
-"""
+"""Reads what Docker knows about a container, mostly from its files. An inspect would block until it has started."""
 
 from __future__ import annotations
 
@@ -84,7 +81,6 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
 
 
 def _read_configs(folder: Path) -> tuple[Document, Document]:
-    """Return the container's configuration and its host configuration."""
     return json.loads((folder / _CONFIG).read_bytes()), json.loads((folder / _HOST_CONFIG).read_bytes())
 
 

@@ -31,14 +31,11 @@ _IFA_ADDRESS, _IFA_LOCAL = 1, 2
 
 
 class BridgePort(NamedTuple):
-    """How a container's network device is connected to the host.
+    """How a container's network device is connected to the host."""
 
-    `kind` is the device type, such as "veth". `bridge` is "" if there is none. `isolated` is the flag of bridge(8).
-    """
-
-    kind: str = ""
-    bridge: str = ""
-    isolated: bool = False
+    kind: str = ""  # the device type, such as "veth"
+    bridge: str = ""  # "" if there is none
+    isolated: bool = False  # the flag of bridge(8)
 
 
 class _Link(NamedTuple):

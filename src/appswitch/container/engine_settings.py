@@ -21,15 +21,11 @@ _SHIM = 'runtime_type = "io.containerd.runc.v2"'
 
 
 class Engine(NamedTuple):
-    """How to configure one container engine.
-
-    `edit` takes the text of `file` and the runtime's path (None to remove the runtime), and returns the new text.
-    `reload` is the command that makes the engine read the file again.
-    """
+    """How to configure one container engine."""
 
     file: str
-    edit: Callable[[str, str | None], str]
-    reload: str
+    edit: Callable[[str, str | None], str]  # returns the file's new text, from the old and the runtime's path or None
+    reload: str  # the command that makes the engine read the file again
 
 
 def edited(engine: Engine, data: bytes, runtime: str | None) -> bytes:

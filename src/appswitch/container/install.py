@@ -13,16 +13,13 @@ from appswitch.model.identity import Refusal
 RUNTIME = "appswitch-runc"
 PROGRAMS = (RUNTIME, "appswitch-init")
 FOLDER = "/usr/local/libexec/appswitch"
-SCOPED, FLAT = "scoped", "flat"
+SCOPED, FLAT = "scoped", "flat"  # container names are, or are not, qualified by project or namespace
 #: The folder in which tools/build_runtime.py puts the executables.
 BUILT = Path(__file__).with_name("bin")
 
 
 def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> dict[Path, bytes]:
-    """Return the contents of each file to install in `folder`. Raises Refusal if the installation is not possible.
-
-    The runtime will wait for up to `wait` seconds for a switch at the socket `control`.
-    """
+    """Return the files of a runtime that waits up to `wait` seconds for a switch at `control`. Raises Refusal."""
     for path in (str(folder), control, runc):
         if re.search(r'["\\]', path) or not path.isprintable():
             raise Refusal(f"the path {path!r} has a quote, a backslash or a control character: choose another")

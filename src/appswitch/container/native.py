@@ -30,14 +30,10 @@ _EXEC_WARNING = (
 
 
 class Mode(NamedTuple):
-    """How a container runs.
+    """How a container runs."""
 
-    With `native`, runc runs it unchanged. With `firewalled`, its network namespace must be marked, so that it stays on
-    the engine's network from now on.
-    """
-
-    native: bool = False
-    firewalled: bool = False
+    native: bool = False  # runc runs it unchanged
+    firewalled: bool = False  # its network namespace must be marked, to stay on the engine's network from now on
     warning: str = ""
 
 

@@ -78,7 +78,6 @@ def hostname_of(pid: int) -> str:
 
 
 def has_default_route(pid: int) -> bool:
-    """Return whether the process's network namespace has a default route."""
     ipv4_routes = map(str.split, Path(f"/proc/{pid}/net/route").read_text().splitlines())
     if any(fields[7] == "00000000" for fields in ipv4_routes):  # the netmask
         return True

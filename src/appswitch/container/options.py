@@ -32,25 +32,19 @@ _DEFAULT_DRAIN, _MAX_DRAIN = 2.0, 60.0
 
 
 class ContainerOptions(NamedTuple):
-    """What the user has chosen for a container. It is stored by position in the bundle, so do not reorder the fields.
+    """What the user has chosen for a container. It is stored by position in the bundle: do not reorder the fields."""
 
-    `request` is the registration request, as `appswitch run` builds it. `name_given` says that appswitch.name is set,
-    and `plain` that no appswitch.* key is. `owner` is its pod or Compose project. `ports` are those open at the address
-    that its engine gave it, or None for all. With `engine_first`, it uses the engine's DNS and addresses. `alias` is
-    its name without the project. `Container` explains these further, and `group_ports`.
-    """
-
-    request: dict[str, Any]
-    name_given: bool
-    owner: str
-    ports: Sequence[str] | None
+    request: dict[str, Any]  # the registration request, as `appswitch run` builds it
+    name_given: bool  # appswitch.name is set
+    owner: str  # its pod or Compose project
+    ports: Sequence[str] | None  # those open at the address that its engine gave it, or None for all
     drain: float = _DEFAULT_DRAIN
     stop_signal: str = ""
-    scoped: bool = False
-    engine_first: bool = False
-    plain: bool = False
-    alias: str = ""
-    group_ports: Sequence[str] | None = None
+    scoped: bool = False  # default names are qualified by the Compose project or the Kubernetes namespace
+    engine_first: bool = False  # it uses the DNS and addresses of its engine (Docker, Podman, containerd)
+    plain: bool = False  # no appswitch.* key is set
+    alias: str = ""  # its name without the project, if that differs
+    group_ports: Sequence[str] | None = None  # replaces `ports` while it has a group tag that was added later
 
     def is_stop_signal(self, signal_name: str) -> bool:
         """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
@@ -72,10 +66,7 @@ def appswitch_keys(pairs: Mapping[str, str]) -> dict[str, str]:
 
 
 def decide(facts: Facts, *, scoped: bool = False) -> ContainerOptions:
-    """Return the container's options. Raises Refusal if a key is unknown, or a value is invalid or ambiguous.
-
-    With `scoped`, the default name is qualified by the Compose project or the Kubernetes namespace.
-    """
+    """Return the container's options. Raises Refusal if a key is unknown, or a value is invalid or ambiguous."""
     settings = _user_settings(facts)
     for key in settings:
         if key not in _KEYS and not key.startswith(_TAG):

@@ -2,7 +2,8 @@
 
 A *sandbox* is the network namespace that the engine (Docker, Podman, containerd) made. Containers in the same one, as
 in a pod, are *siblings*. A *plain* container has no appswitch.* label. A container is `private` if its loopback is
-its sandbox's own, and `exclusive` if its virtual IP is too. This module does no I/O.
+its sandbox's own, and `exclusive` if its virtual IP is too. *Scoped* names are qualified by project or namespace, and
+*flat* ones are not; a container's `alias` is its flat name. This module does no I/O.
 """
 
 from __future__ import annotations
@@ -79,10 +80,7 @@ def _access(options: ContainerOptions) -> str:
 
 
 def _keeps_flat_name(request: dict[str, Any], container: Container, running: Running) -> bool:
-    """Return whether the container keeps its unqualified name.
-
-    The default bridge belongs to no project, so a service on it does, unless another service has taken that name.
-    """
+    """Return whether a service is only on the default bridge, which belongs to no project, and its alias is free."""
     networks = {each.network for each in container.attachments}
     if not (container.alias and networks and networks <= _DEFAULT_BRIDGES and is_name(container.alias)):
         return False

@@ -22,19 +22,15 @@ _STATE_TIMEOUT = 60
 
 
 class CommandLine(NamedTuple):
-    """A parsed runc command.
-
-    `root` is runc's state directory, if given. `process` is the file that describes an exec. `first_fd` is the first
-    descriptor number after those that the engine passes to the container. `signal` is the argument of `kill`.
-    """
+    """A parsed runc command."""
 
     command: str
     container: str
-    root: str
+    root: str  # runc's state directory, if given
     bundle: str
-    process: str
-    first_fd: int
-    signal: str = ""
+    process: str  # the file that describes an exec
+    first_fd: int  # the first descriptor number after those that the engine passes to the container
+    signal: str = ""  # the argument of `kill`
 
 
 def parse(argv: Sequence[str]) -> CommandLine:
@@ -63,10 +59,7 @@ class ContainerState(NamedTuple):
 
 
 def read_state(line: CommandLine, runtime_folder: Path) -> ContainerState:
-    """Return the state of the command's container. Raises OSError or Refusal.
-
-    `runtime_folder` is where `appswitch container install` has put the runtime.
-    """
+    """Return the container's state. `runtime_folder` is where our runtime is installed. Raises OSError or Refusal."""
     # Reading runc's state file avoids starting runc. Take the last "bundle=", since an annotation may have that name.
     with suppress(OSError, ValueError, LookupError, TypeError):
         state = json.loads(Path(line.root or "/run/runc", line.container, "state.json").read_bytes())

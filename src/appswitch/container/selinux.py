@@ -16,13 +16,8 @@ _HINT = (
 def with_hint(config: Document, message: str) -> str:
     """Return the error message, prefixed with the cause and the remedy if SELinux confines this container."""
     label = (config.get("process") or {}).get("selinuxLabel")
-    if not label or ":spc_t:" in label or not _is_enforcing():
-        return message
-    return f"{_HINT}. The error was: {message}"  # in this order, because long errors are truncated
-
-
-def _is_enforcing() -> bool:
     try:
-        return ENFORCE.read_bytes().strip() == b"1"
+        is_confined = label and ":spc_t:" not in label and ENFORCE.read_bytes().strip() == b"1"
     except OSError:
-        return False
+        return message
+    return f"{_HINT}. The error was: {message}" if is_confined else message  # hint first: long errors are truncated

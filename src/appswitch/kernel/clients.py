@@ -38,17 +38,16 @@ log = logging.getLogger("appswitch.compiler")
 
 @dataclass(slots=True)
 class HookedProgram:
-    """A program and its route map. A change of `inputs` invalidates all routes. `written` mirrors the map, by IP."""
+    """A program and its route map."""
 
     number: int
     identity: Identity
     egress: str = ""
-    #: A health command's `curl localhost` must reach this instance and no other.
-    has_health_command: bool = False
-    inputs: object = None
+    has_health_command: bool = False  # then its `curl localhost` must reach this instance and no other
+    inputs: object = None  # what all its routes depend on; a change invalidates them
     map: BpfMap | None = None
-    written: dict[bytes, routes.RouteEntries] = field(default_factory=dict)
-    overflowed: bool = False
+    written: dict[bytes, routes.RouteEntries] = field(default_factory=dict)  # mirrors the map, by virtual IP
+    overflowed: bool = False  # its routes did not fit, and that was logged
 
 
 class RouteMaps:
@@ -61,9 +60,9 @@ class RouteMaps:
         self._host_networks: list[routes.Span] = []
         self.by_number: dict[int, HookedProgram] = {}
         self._installed = {U32.unpack(key)[0] for key in hooks.programs.keys()}  # noqa: SIM118
-        #: A number for each virtual IP that changes whenever its rows in the table do.
+        #: A number for each virtual IP that changes whenever its rows (its listeners) in the table do.
         self._generations: dict[bytes, int] = {}
-        self._vips: dict[Instance, bytes] = {}
+        self._vips: dict[Instance, bytes] = {}  # the virtual IP of each listener that has a gate
         self._backends: Mapping[Instance, Backend] = {}
 
     def read_host_routes(self) -> bool:
@@ -106,7 +105,7 @@ class RouteMaps:
         return decision
 
     def _is_live(self, row: Service) -> bool:
-        """Return False for a row whose listener has closed. The row is removed only after we have reported that."""
+        """Return False for a gated listener of this host ("") that has closed. Its row stays until we report that."""
         return row.remote or row.transport != KERNEL_LISTENER or ("", row.instance) in self._backends
 
     def _sync_programs(self) -> None:

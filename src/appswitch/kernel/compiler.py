@@ -30,7 +30,6 @@ from appswitch.linux.bpf import maps
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.model import tunnel
-from appswitch.model.node import LocalNode
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -54,15 +53,15 @@ class Compiler:
         start = codec.receive(control)
         assert isinstance(start, messages.StartCompiler)
         self._hooks, self._node = Hooks(start.hooks), start.node
-        self._ends_map_id = maps.map_id(self._hooks.ends.fd)
-        self._bell = maps.Doorbell(self._hooks.bell.fd)
+        self._ends_map_id = maps.map_id(self._hooks.ends.fd)  # lets other processes open the map of socket states
+        self._bell = maps.Doorbell(self._hooks.bell.fd)  # the hooks wake this process with it
         self._probes = Probes(self._loop, self._hooks, self._compile_soon)
         self._directory = BackendDirectory(table, self._hooks, self._probes)
         self._route_maps = RouteMaps(table, self._hooks, virtual_range, self._renew_lease)
         self._flows = FlowReader(table, self._hooks, self._route_maps, counters.add)
         self._timer, self._not_before = Timer(self._loop, self._compile), 0.0
         self._progress = compiled.read(table.directory) or compiled.Progress(0, 0.0, self._ends_map_id)
-        self._gates: set[int] = set()
+        self._gates: set[int] = set()  # the ports that had a gate at the last run
         #: The ids of the unanswered `Compile` messages, each with the time until which probes may delay its answer.
         self._requests: list[tuple[int, float]] = []
 
@@ -106,14 +105,11 @@ class Compiler:
             case messages.Compile(request):
                 self._requests.append((request, time.monotonic() + _PROBE_WAIT))
             case messages.SetNode(node):
-                self._join(node)
+                self._node = node
+                self._probes.join(node)
+                self._set_lease(self._progress.valid_until)  # this also writes the new keys
+                self._send(messages.NodeApplied())
         self._compile_soon()
-
-    def _join(self, node: LocalNode) -> None:
-        self._node = node
-        self._probes.join(node)
-        self._set_lease(self._progress.valid_until)
-        self._send(messages.NodeApplied())
 
     def _send(self, message: codec.Message) -> None:
         with suppress(OSError):  # the supervisor has died; a signal will follow

@@ -30,16 +30,16 @@ BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE, REFUSE_UNLESS_NEW = range(5)
 SERVICE_GATE, FALLBACK_GATE, PROBE_GATE = range(3)
 
 U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
-IDENTITY = struct.Struct("=QII16s16s")
-SETTINGS = struct.Struct(f"=QQQ{16 * MAX_KEYS}s")
-ROUTE_KEY = struct.Struct("=16sHH")
-BACKEND = struct.Struct("=4sIqQ")
-CALLER = struct.Struct("=4sHH")
-ARRIVAL = struct.Struct("=16sI16sI12xH2x")
-FLOW = struct.Struct("=16sQIHH")
-_END = struct.Struct("=16sI16sIQqIH6B4x")
-_GATE = struct.Struct("=QQII16s16s")
-_ROUTE = struct.Struct(f"=HHHBBII{12 * MAX_BACKENDS}s")
+IDENTITY = struct.Struct("=QII16s16s")  # host's namespace, program, fallback port, IPv4 and IPv6 source
+SETTINGS = struct.Struct(f"=QQQ{16 * MAX_KEYS}s")  # end of the lease, number of keys, tunnel's first octet, keys
+ROUTE_KEY = struct.Struct("=16sHH")  # address, port (or a range's index), whether it is a range
+BACKEND = struct.Struct("=4sIqQ")  # address, port, clock offset, time until which it counts as down
+CALLER = struct.Struct("=4sHH")  # address, port, the listener's real port
+ARRIVAL = struct.Struct("=16sI16sI12xH2x")  # client's and server's virtual address and port, path; `seen` comes last
+FLOW = struct.Struct("=16sQIHH")  # address, backend, program, port, errno
+_END = struct.Struct("=16sI16sIQqIH6B4x")  # SocketState
+_GATE = struct.Struct("=QQII16s16s")  # Gate
+_ROUTE = struct.Struct(f"=HHHBBII{12 * MAX_BACKENDS}s")  # action, errno, count, random, has_others, total, step, data
 
 ROUTES = MapSpec(maps.HASH, ROUTE_KEY.size, _ROUTE.size, MAX_ROUTES, NO_PREALLOC)
 MAPS = {
@@ -118,6 +118,6 @@ def range_route(addresses: tuple[bytes, bytes], ports: tuple[int, int], action: 
 
 
 def balanced_route(ids: Sequence[int], bounds: Sequence[int], step: int, *, random: bool, has_others: bool) -> bytes:
-    """Pack a route over the gates `ids`, weighted by `balance.shares`. `has_others`: a worker knows further ones."""
+    """Pack a route over the gates `ids`, weighted by `balance.shares`. With `has_others`, more instances exist."""
     backends = b"".join(map(U64.pack, ids)).ljust(8 * MAX_BACKENDS, b"\0") + b"".join(map(U32.pack, bounds))
     return _ROUTE.pack(BALANCE, 0, len(ids), random, has_others, bounds[-1], step, backends)

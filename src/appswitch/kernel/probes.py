@@ -51,8 +51,8 @@ class _PathState:
     """The state of one path. `offset` is its clock offset in nanoseconds, or None unless the last probe succeeded."""
 
     offset: int | None = None
-    due: float = 0.0
-    failures: int = 0
+    due: float = 0.0  # the time of the next probe
+    failures: int = 0  # consecutive ones
 
 
 class Probes:
@@ -133,7 +133,8 @@ class Probes:
             offset = None
             with suppress(OSError):
                 if len(clock := sock.recv(U64.size)) == U64.size:
-                    offset = (U64.unpack(clock)[0] & (1 << 62) - 1) - time.monotonic_ns()
+                    remote_ns = U64.unpack(clock)[0] % (1 << 62)  # so that any answer fits a signed 64-bit offset
+                    offset = remote_ns - time.monotonic_ns()
             tcp.disconnect(sock)
             self._idle_sockets.append(sock)
             self._finish(path, offset)
@@ -158,7 +159,7 @@ class Probes:
         self._running.discard(path)
         if (result := self._results.get(path)) is not None:
             if offset is None:
-                if result.failures == 3:
+                if result.failures == 3:  # warn once, at the fourth failure in a row
                     log.warning("SYNs to %s lose their TCP option or are blocked: using the fallback", path.address)
                 result.offset, result.failures = None, result.failures + 1
                 result.due = time.monotonic() + min(MAX_BACKOFF, _FIRST_RETRY * 4 ** min(result.failures - 1, 6))

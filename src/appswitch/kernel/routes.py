@@ -53,8 +53,11 @@ def for_virtual_ip(
     claimed: bool,
     is_remote: bool,
 ) -> RouteEntries:
-    """Return the routes to a virtual IP's `rows`. `claimed`: a program has the IP. `is_remote`: none on this host."""
-    forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]
+    """Return the routes to the listeners (`rows`) of a virtual IP.
+
+    `claimed` means that a program has the IP, and `is_remote` that no program of this host does.
+    """
+    forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]  # an IPv4 virtual IP also has an IPv6 alias
     other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
     entries = {key(form): other_ports for form in forms if claimed}
     for port in {row.port for row in rows}:

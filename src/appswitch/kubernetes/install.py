@@ -60,14 +60,11 @@ def move_to_host(arguments: list[str], settings: Mapping[str, str]) -> NoReturn:
 
 
 def set_up(containerd_socket: str, settings: Mapping[str, str]) -> None:
-    """Install the release; call this on the host. Raises SwitchError or OSError.
-
-    The switch starts first, so that the runtime never runs without it.
-    """
+    """Install the release; call this on the host. Raises SwitchError or OSError."""
     release, previous = own_release(), CURRENT.resolve()
     containerd = host.Containerd.find(containerd_socket)
     os.environ["PATH"] = f"{containerd.environment.get('PATH', _PATH)}:{_PATH}"  # to find containerd's runc
-    _start_switch(release, settings, upgrade=previous != release)
+    _start_switch(release, settings, upgrade=previous != release)  # first, so that the runtime never runs without it
     _add_runtime(release, containerd)
     if previous != release:
         link = CURRENT.with_name(".current")

@@ -35,20 +35,18 @@ def next_step(shared: Token | None, own: Token | None, alive: Collection[str]) -
         return CREATE if shared is None else JOIN
     if shared is None:
         return PUBLISH
-    if shared.label != own.label:
+    if shared.label != own.label:  # they are tokens of different clusters
         return LEAVE if len(alive) <= 1 else CONFLICT
     usable = shared.secret == own.secret and any(address in alive for address, _ in shared.addresses)
     return NOTHING if usable else PUBLISH
 
 
 class Joiner:
-    """Keeps this switch in the cluster whose token is in the Secret `secret` (NAMESPACE/NAME).
-
-    `node` has this node's name and address, as in a `join` request.
-    """
+    """Keeps this switch in the cluster whose token is in the Secret `secret` (NAMESPACE/NAME)."""
 
     def __init__(self, api: Api, secret: str, run_dir: RunDir, node: dict[str, str | None]) -> None:
-        self._api, self._secret, self._run_dir, self._node = api, secret, run_dir, node
+        self._api, self._secret, self._run_dir = api, secret, run_dir
+        self._node = node  # this node's name and address, as in a `join` request
 
     def run(self) -> None:
         from appswitch.kubernetes.api import ApiServerError  # imported late: `next_step` must work without the library

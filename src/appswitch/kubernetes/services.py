@@ -15,16 +15,10 @@ _SERVICE_NAME, _OTHER_PROXY = "kubernetes.io/service-name", "service.kubernetes.
 
 
 class KubernetesService(NamedTuple):
-    """A Kubernetes Service.
-
-    `addresses` is empty if it has no ClusterIP or is left to another proxy. `ports` has its TCP ports by name.
-    `node_local` means internalTrafficPolicy: Local.
-    """
-
     name: str
-    addresses: tuple[str, ...]
-    ports: dict[str, int]
-    node_local: bool
+    addresses: tuple[str, ...]  # empty if it has no ClusterIP, or is left to another proxy
+    ports: dict[str, int]  # its TCP ports, by name
+    node_local: bool  # internalTrafficPolicy: Local
 
 
 class SliceEndpoint(NamedTuple):

@@ -22,7 +22,7 @@ READERS: dict[str, Callable[[Object], Any]] = {
 }
 #: Seconds for which the objects are trusted after the API server last confirmed them.
 MAX_AGE = 10.0
-#: A message is sent once it exceeds this many bytes. This also limits the supervisor's work for one message.
+#: A message is sent once it exceeds this many bytes. This also limits the switch's work for one message.
 MESSAGE_SIZE = 32 << 10
 
 #: The sections of the `kubernetes` request, "services" and "pods", each with its entries.
@@ -30,16 +30,12 @@ Report = dict[str, dict[str, Any]]
 
 
 class Update(NamedTuple):
-    """A change to the objects of one kind.
-
-    `objects` maps NAMESPACE/NAME to a result of READERS, or to None for a deletion. `complete` means that no others
-    exist. `confirmed` is the time at which the API server proved that no change is missing, or 0 if it did not.
-    """
+    """A change to the objects of one kind."""
 
     kind: str
-    objects: Mapping[str, Any]
-    complete: bool = False
-    confirmed: float = 0.0
+    objects: Mapping[str, Any]  # maps NAMESPACE/NAME to a result of READERS, or to None for a deletion
+    complete: bool = False  # no other objects of this kind exist
+    confirmed: float = 0.0  # the time at which the API server proved that no change is missing, or 0 if it did not
 
 
 class AgentState:
@@ -49,9 +45,9 @@ class AgentState:
         self._node, self._ignore_other_policies = node, ignore_other_policies
         self._objects: dict[str, dict[str, Any]] = {kind: {} for kind in (*READERS, GROUPS)}
         self._confirmed: dict[str, float] = {}
-        self._slices: dict[str, dict[str, services.EndpointSlice]] = defaultdict(dict)
-        self._entries: dict[str, Entries] = {}
-        self._outdated: set[str] = set()
+        self._slices: dict[str, dict[str, services.EndpointSlice]] = defaultdict(dict)  # by Service, then by own key
+        self._entries: dict[str, Entries] = {}  # by Service
+        self._outdated: set[str] = set()  # the Services whose entries must be recomputed
         self._report: Report = {}
 
     def apply(self, update: Update) -> None:

@@ -64,7 +64,7 @@ class CheckRunner:
         for fd in {*map(int, os.listdir("/proc/self/fd"))} - {self._socket_fd, self._program_pidfd}:
             with suppress(OSError):
                 os.close(fd)
-        for _ in range(3):
+        for _ in range(3):  # stdin, stdout and stderr
             os.set_inheritable(os.open(os.devnull, os.O_RDWR), True)
         while self._wait(self._socket_fd, None) and (request := os.read(self._socket_fd, REQUEST.size)):
             if not _poll_readable([self._socket_fd], 0):  # otherwise a later request has superseded this one

@@ -33,14 +33,11 @@ class NotExecutable(Exception):
 
 
 class Handover(NamedTuple):
-    """The descriptors that the switch needs to serve a program.
-
-    `counts` gives the number of `fds` for each role, in order. `device` describes the network device among them.
-    """
+    """The descriptors that the switch needs to serve a program."""
 
     fds: list[int]
-    counts: dict[str, int]
-    device: dict[str, Any]
+    counts: dict[str, int]  # the number of `fds` for each role, in order
+    device: dict[str, Any]  # describes the network device among them
 
 
 def is_nested() -> bool:

@@ -86,7 +86,7 @@ SET_SOCKET = (
 IOCTL_FIRST, IOCTL_LAST = 0x890B, 0x8BFF
 MSG_FASTOPEN = 0x20000000
 CLONE_NEWNET = 0x40000000
-X32_BIT = 0x40000000
+X32_BIT = 0x40000000  # set in the call numbers of the x32 ABI
 _AF_ALG, _AF_PACKET = 38, 17
 #: The kernel's limits for the arguments of socket(), and the bits of a socket type that have no meaning.
 _AF_MAX, _SOCK_MAX, _IPPROTO_MAX = 46, 11, 263
@@ -140,15 +140,15 @@ def add_guards(asm: FilterAssembler, trap: int) -> None:
     asm.ret(ALLOW)
     asm.label("ioctl-trap")
     asm.ret(trap)
-    for name, argument in (("sendto", 3), ("sendmsg", 2), ("sendmmsg", 3)):
+    for name, flags_argument in (("sendto", 3), ("sendmsg", 2), ("sendmmsg", 3)):
         asm.label(name)
-        asm.load_arg(argument)
+        asm.load_arg(flags_argument)
         asm.jump_any_bit(MSG_FASTOPEN, yes=0, no=1)
         asm.fail(errno.EOPNOTSUPP)  # as with tcp_fastopen=0, so programs fall back to connect()
         asm.ret(ALLOW)
     asm.label("setns")
     asm.load_arg(1)
-    asm.jump_equal(0, yes="setns-denied")
+    asm.jump_equal(0, yes="setns-denied")  # 0 allows any type of namespace
     asm.jump_any_bit(CLONE_NEWNET, yes="setns-denied")
     asm.ret(ALLOW)
     asm.label("setns-denied")
@@ -162,7 +162,7 @@ def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
     other than TCP.
     """
     asm.label("socket")
-    # Invalid arguments fail with the same errors as in the kernel, checked in the same order.
+    # The arguments are family, type and protocol. Invalid ones fail as in the kernel, checked in the same order.
     asm.load_arg(1)
     asm.jump_any_bit(_INVALID_TYPE_BITS, yes="socket-invalid")
     asm.load_arg(0)

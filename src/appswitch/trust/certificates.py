@@ -82,7 +82,8 @@ class Authority:
             certificate = x509.load_der_x509_certificate(der)
             if not is_signed(self.key, b"", certificate.tbs_certificate_bytes, certificate.signature):
                 raise Untrusted("the certificate is not from this cluster's authority")
-            if der[4:] != certificate.tbs_certificate_bytes + _ED25519_SIGNATURE + certificate.signature:
+            body = der[4:]  # without the outer SEQUENCE's tag and length
+            if body != certificate.tbs_certificate_bytes + _ED25519_SIGNATURE + certificate.signature:
                 raise ValueError("altered outside its signed part")
             names = _alternative_names(certificate)
             [address] = map(str, names.get_values_for_type(x509.IPAddress))

@@ -113,7 +113,6 @@ class Ledger:
         return entry.rank if entry else 0
 
     def about(self, key: bytes) -> list[bytes]:
-        """Return the statements about one host."""
         return [entries[key].statement for entries in self._entries.values() if key in entries]
 
     def burned_tokens(self) -> set[str]:
@@ -189,7 +188,6 @@ class Ledger:
         return certificate_statement(self.authority.issue(signer, request, address, token, serial))
 
     def endpoint_statement(self, signer: Signer, endpoint: HostEndpoint) -> bytes:
-        """Return the statement that announces the signer's new endpoint."""
         return _sign(signer, _ENDPOINT, [signer.public, self.announcements(signer.public) + 1, *endpoint])
 
 

@@ -13,7 +13,7 @@ import msgpack
 
 from appswitch.trust.signing import ROWS, Signer, is_signed
 
-_VERSION = struct.Struct("!QQ")
+_VERSION = struct.Struct("!QQ")  # an epoch, which grows at each start of the host's router, and a sequence number
 
 
 class RowSignatures:

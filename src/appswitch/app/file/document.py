@@ -37,17 +37,13 @@ class FileError(SwitchError):
 
 @dataclass(slots=True)
 class AppEntry:
-    """A table of app.toml, or a line of a Procfile.
-
-    `target` is an include's path or an external application's name. `options` has options of `appswitch run`, without
-    `--`. With `opens_any`, every port that the part listens on is opened. `lines` has the line number of each key.
-    """
+    """A table of app.toml, or a line of a Procfile."""
 
     name: str
     line: int
     kind: str
     command: list[str] = field(default_factory=list)
-    target: str = ""
+    target: str = ""  # an include's path, or an external application's name
     needs: list[str] = field(default_factory=list)
     dir: str = "."
     env: dict[str, str] = field(default_factory=dict)
@@ -55,9 +51,9 @@ class AppEntry:
     restart: str = NEVER
     stop_signal: int = signal.SIGTERM
     ready: str | int = AUTO
-    opens_any: bool = False
-    options: dict[str, list[str]] = field(default_factory=dict)
-    lines: dict[str, int] = field(default_factory=dict)
+    opens_any: bool = False  # every port that the part listens on is opened
+    options: dict[str, list[str]] = field(default_factory=dict)  # those of `appswitch run`, without `--`
+    lines: dict[str, int] = field(default_factory=dict)  # the line number of each key
 
     def line_of(self, key: str) -> int:
         return self.lines.get(key, self.line)

@@ -31,10 +31,7 @@ class Checkout(NamedTuple):
 
 
 def load(path: Path, name: str | None, environment: Mapping[str, str]) -> Plan:
-    """Return the plan of the application at `path`. `name` overrides its default name.
-
-    Raises SwitchError, or its subclass FileError if a particular line is at fault.
-    """
+    """Return the plan of the application at `path`, under `name` if given. Raises SwitchError, such as FileError."""
     path = canonical(path)
     source = _Loader(environment).read(path, ())
     worktree = checkout(path.parent).worktree
@@ -48,7 +45,9 @@ def canonical(path: Path) -> Path:
 
 def locate(path: Path) -> Path | None:
     """Return the application file at `path`, or in it if it is a folder. Return None if there is none."""
-    return file_in(path) if os.path.isdir(path) else path if os.path.lexists(path) else None
+    if os.path.isdir(path):
+        return file_in(path)
+    return path if os.path.lexists(path) else None
 
 
 def file_in(folder: Path) -> Path | None:

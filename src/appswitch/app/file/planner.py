@@ -52,19 +52,15 @@ class Source(NamedTuple):
 
 
 class _Scope(NamedTuple):
-    """A file in the include tree, with what it inherits from the entries that include it.
-
-    `prefix` is prepended to its parts' keys. `outside_targets` lists what it may connect to outside itself, and is None
-    unless an including file is strict.
-    """
+    """A file in the include tree, with what it inherits from the entries that include it."""
 
     source: Source
     host: str
-    prefix: str
+    prefix: str  # prepended to its parts' keys
     needs: list[str]
     env: dict[str, str]
     links: dict[str, str]
-    outside_targets: list[str] | None
+    outside_targets: list[str] | None  # what it may connect to outside itself; None unless an including file is strict
 
     @property
     def entries(self) -> dict[str, AppEntry]:
@@ -161,7 +157,7 @@ class Planner:
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)
         published = [*options.get("open", ()), *options.get("expose", ())]
-        ports = [int(re.findall(r"\d+", text)[-1]) for text in published]
+        ports = [int(re.findall(r"\d+", text)[-1]) for text in published]  # the last number is the program's port
         is_server = ports or any(entry.name in other.needs for other in scope.entries.values())
         return Part(
             key=scope.prefix + entry.name,
@@ -179,14 +175,13 @@ class Planner:
             ready=LISTEN if isinstance(entry.ready, int) or (entry.ready == AUTO and is_server) else entry.ready,
             ports=[entry.ready] if isinstance(entry.ready, int) else ports,
             health=options.get("health", [""])[0].partition(":")[0].strip().lower(),
-            opens=[int(re.findall(r"\d+", text)[0]) for text in options.get("open", ())],
+            opens=[int(re.findall(r"\d+", text)[0]) for text in options.get("open", ())],  # the first is the host's
             opens_any=entry.opens_any,
             is_needed=False,
         )
 
 
 def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
-    """Return the scope of the file that `entry` includes."""
     dependencies = [scope.entries[name] for name in entry.needs if name in scope.entries]
     targets = None
     if scope.source.document.strict or scope.outside_targets is not None:
@@ -271,7 +266,8 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
         # Not every message names its option, so find the key whose removal changes the message.
         keys = [*(key for key in entry.options if problem.startswith(f"--{key} ")), *entry.options]
         causes = (key for key in keys if _refusal_message(_without(options, key)) != problem)
-        raise FileError(path, entry.line_of(next(causes, "")), re.sub(r"(?<![\w'-])--(?=[a-z])", "", problem))
+        without_dashes = re.sub(r"(?<![\w'-])--(?=[a-z])", "", problem)  # flags become the keys of app.toml
+        raise FileError(path, entry.line_of(next(causes, "")), without_dashes)
     options = options | {"tag": [*options.get("tag", ()), *tags]}
     if problem := _refusal_message(options | {"tag": [*options["tag"], f"{app_tags.MANAGED}=true"]}):
         reason = f"[{entry.name}] has too many tags, and with strict each of its needs is one ({problem})"
@@ -282,6 +278,7 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
 
 
 def _without(options: Options, key: str) -> Options:
+    """Return the options without `key`. The name is replaced by a placeholder instead."""
     return {"name": ["app"]} | {other: values for other, values in options.items() if other != key}
 
 

@@ -21,10 +21,7 @@ _SINGLE_QUOTED = re.compile(r"[^=]*=\s*'")
 
 
 def parse(path: str, text: str, port: str | None) -> AppFile:
-    """Parse the text of a Procfile. Raises FileError if it is invalid.
-
-    `port` is the value of $PORT. The first process gets that port, and each further one gets 100 more.
-    """
+    """Parse a Procfile. The first process gets `port` ($PORT), and each further one 100 more. Raises FileError."""
     entries: dict[str, AppEntry] = {}
     for number, line in enumerate(text.split("\n"), 1):
         if not line.strip() or line.lstrip().startswith("#"):

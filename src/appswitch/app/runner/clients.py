@@ -21,12 +21,6 @@ _FLUSH_TIMEOUT = 5.0
 
 
 class CommandConnection:
-    """One connected command.
-
-    `holds` is true if the command keeps the application running. `follows` has the keys of the parts whose output it
-    receives, or is None for all. `answered` counts its completed requests.
-    """
-
     def __init__(
         self,
         loop: EventLoop,
@@ -39,8 +33,9 @@ class CommandConnection:
         self._status: wire.Message | None = None
         self._sent_status: wire.Message | None = None
         self._dropped = 0
-        self.holds, self.answered = False, 0
-        self.follows: Collection[str] | None = ()
+        self.holds = False  # the command keeps the application running
+        self.answered = 0  # the number of its completed requests
+        self.follows: Collection[str] | None = ()  # the keys of the parts whose output it receives, or None for all
         sock.setblocking(False)
         loop.watch(sock.fileno(), select.EPOLLIN, self._on_ready)
 
@@ -98,7 +93,7 @@ class CommandConnection:
             self._dropped = 0
             self._send({"event": "lines", "key": "", "lines": [note]})
         if self._status is not None:
-            self.send_status(self._status | {"answered": self.answered})
+            self.send_status(self._status)
 
     def _close(self) -> None:
         self._loop.forget(self._sock.fileno())

@@ -24,7 +24,7 @@ from appswitch.linux.timers import Timer
 
 #: Seconds until an unfinished line, such as a prompt, is reported.
 _FLUSH_DELAY = 1.0
-_TERMINAL_SIZE = (40, 120)
+_TERMINAL_SIZE = (40, 120)  # rows and columns
 #: Limits the reads after an exit, because a leftover process may keep writing.
 _MAX_FINAL_READS = 256
 #: The lines of output that are kept to explain a failure.
@@ -70,7 +70,7 @@ class PartProcess:
         #: The program's number in the switch, once it is known.
         self.program: int | None = None
         os.set_blocking(self._output_fd, False)
-        loop.watch(self._output_fd, select.EPOLLIN, self._on_readable)
+        loop.watch(self._output_fd, select.EPOLLIN, lambda _: self._read())
         loop.watch(self._pidfd, select.EPOLLIN, self._on_pidfd)
 
     def close(self) -> None:
@@ -90,9 +90,6 @@ class PartProcess:
             self._loop.forget(self._pidfd)
             self._drain()
             self._on_exit()
-
-    def _on_readable(self, _: int) -> None:
-        self._read()
 
     def _read(self) -> bool:
         """Read and report some output. Return whether there was any."""
@@ -125,22 +122,18 @@ class PartProcess:
 
 @dataclass(slots=True, eq=False)
 class PartInstance:
-    """One instance of a part, kept across its restarts.
-
-    `child` is set while its process runs and is not being stopped. `failures` counts consecutive failures. For a part
-    that opens any port it listens on, `opened` maps each port that was tried to whether opening succeeded.
-    """
+    """One instance of a part, kept across its restarts."""
 
     part: Part
-    number: int
+    number: int  # counts from 1
     state: str = status.WAITING
     detail: str = ""
-    child: PartProcess | None = None
+    child: PartProcess | None = None  # set while its process runs and is not being stopped
     activity: CpuActivity | None = None
-    failures: int = 0
+    failures: int = 0  # consecutive ones
     restart_at: float = 0.0
     slow_start_reported: bool = False
-    opened: dict[int, bool] = field(default_factory=dict)
+    opened: dict[int, bool] = field(default_factory=dict)  # with `opens_any`: whether each port tried could be opened
     output: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_LAST_LINES))
     last_lines: tuple[str, ...] = ()
 

@@ -162,9 +162,9 @@ class Runner:
                 if child.exit_code is None:
                     self._update_readiness(instance, child, program)
         self._warn_of_shared_ports()
-        now, is_urgent = time.monotonic(), any(inst.state == status.STARTING for inst in self._all_instances())
-        elapsed = now - self._changed_at
-        self._observe_at = now + (rules.poll_interval(elapsed) if is_urgent or self._waits_for_switch else 1.0)
+        is_urgent = self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
+        now = time.monotonic()
+        self._observe_at = now + (rules.poll_interval(now - self._changed_at) if is_urgent else 1.0)
 
     def _update_readiness(self, instance: PartInstance, child: PartProcess, program: ObservedProgram) -> None:
         """Open an instance's new ports, and mark it ready or report what it is waiting for."""
@@ -177,7 +177,9 @@ class Runner:
         if pending is None or (part.ready == AUTO and not part.health and self._has_settled(instance, child)):
             listeners = self._observation.listeners_of(program)
             ports = sorted({listener.port for listener in listeners if readiness.serves(part, listener)})
-            where = ", ".join(instance.status().urls) or (ports and f"port {', '.join(map(str, ports))}")
+            where = ", ".join(instance.status().urls)
+            if ports and not where:
+                where = f"port {', '.join(map(str, ports))}"
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             self._warn_of_udp(instance, program)
             return

@@ -19,8 +19,8 @@ import socket
 import time
 from contextlib import suppress
 
-from appswitch.app import leftovers
-from appswitch.app.logs import LogFile, LogLine, clean
+from appswitch.app import leftovers, logs
+from appswitch.app.logs import LogLine
 from appswitch.app.plan import Plan
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.clients import CommandConnection
@@ -75,7 +75,8 @@ class _Server:
         runner, deadline = self._runner, None
         try:
             while runner.is_active or not (self._is_started or self._is_ending) or runner.is_dirty:
-                self._loop.turn(0 if runner.is_dirty else deadline and max(0.0, deadline - time.monotonic()))
+                timeout = None if deadline is None else max(0.0, deadline - time.monotonic())
+                self._loop.turn(0 if runner.is_dirty else timeout)
                 if runner.is_dirty or (deadline and time.monotonic() >= deadline):
                     delay = runner.reconcile()
                     deadline = None if delay is None else time.monotonic() + delay
@@ -107,7 +108,8 @@ class _Server:
     def _on_accept(self, fd: int, _address: object) -> None:
         with suppress(OSError):
             sock = socket.socket(fileno=fd)
-            if wire.peer_credentials(sock)[1] in (0, os.geteuid()):
+            _, uid = wire.peer_credentials(sock)
+            if uid in (0, os.geteuid()):
                 self._clients.append(CommandConnection(self._loop, sock, self._on_request, self._on_close))
             else:
                 sock.close()
@@ -174,11 +176,11 @@ class _Server:
 
     def _log(self, key: str, lines: list[LogLine]) -> None:
         if lines[0].is_note:  # the runner's own message may quote a path or an error
-            lines = [line._replace(text=clean(line.text)) for line in lines]
+            lines = [line._replace(text=logs.clean(line.text)) for line in lines]
         for client in self._clients:
             client.send_lines(key, lines)
         try:
-            LogFile(self._state.logs, key).append(lines)
+            logs.append(self._state.logs, key, lines)
         except OSError as error:
             self._warn(error)
 

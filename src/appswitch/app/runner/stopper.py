@@ -19,17 +19,14 @@ _SIGKILL_HINT = ", because it did not exit in time: it may need another stop-sig
 
 
 class StopRequest(NamedTuple):
-    """A request to stop one process tree.
+    """A request to stop one process tree."""
 
-    `name` is the instance's name, or None to log nothing. `is_cleanup` means that the main process has already exited.
-    """
-
-    key: str
-    name: str | None
+    key: str  # the part's
+    name: str | None  # the instance's, or None to log nothing
     needs: Sequence[str]
     timeout: float
     signal: int = signal.SIGTERM
-    is_cleanup: bool = False
+    is_cleanup: bool = False  # the main process has already exited
 
 
 class Stopper:
