@@ -26,11 +26,9 @@ Row = Mapping[str, Any]
 
 
 class Sample(NamedTuple):
-    """One value of a metric. In a histogram, `suffix` is appended to the metric's name."""
-
     labels: dict[str, str]
     value: float
-    suffix: str = ""
+    suffix: str = ""  # appended to the name of a histogram
 
 
 class Family(NamedTuple):
@@ -81,14 +79,12 @@ _MEMBER_STATES = ("alive", "suspect", "failed", "left")
 
 
 def collect(ask: Ask) -> list[Family]:
-    """Query the switch, and return all metrics."""
     status = ask(GetStatus())
     members = ask(ListMembers()) if status["cluster"] else []
     return families(status, members, ask(ListServices()), ask(GetFlowTotals()))
 
 
 def families(status: Row, members: list[Row], services: list[Row], totals: list[Row]) -> list[Family]:
-    """Build all metrics from the results of the status, members, services and flow totals queries."""
     cluster = status["cluster"]
     local_services = [row for row in services if not cluster or row["host"] == cluster["name"]]
     return [
@@ -183,7 +179,6 @@ def media_type(accept: str) -> str:
 
 
 def render(metrics: list[Family], content_type: str) -> str:
-    """Format the metrics in the exposition format `content_type`."""
     lines = []
     for family in metrics:
         base = f"appswitch_{family.name}"

@@ -111,8 +111,7 @@ def _forward(build: Callable[..., ControlRequest], transform: Callable[[Any], An
     return lambda ask, arguments: transform(ask(build(**arguments)))
 
 
-def _services(ask: Ask, arguments: Arguments) -> Any:
-    """Return the service instances that match all the given filters."""
+def _matching_services(ask: Ask, arguments: Arguments) -> Any:
     return [
         row
         for row in ask(ListServices())
@@ -195,7 +194,7 @@ ROUTES = (
         "services",
         "The instances on all hosts.",
         list[documents.Service],
-        _services,
+        _matching_services,
         (
             Parameter("name", "A name, a part such as shop/api, a pattern such as web-*, or a virtual IP."),
             Parameter("port", "At this port.", int, 65535),
@@ -290,6 +289,7 @@ ROUTES = (
         all_hosts=True,
     ),
 )
+#: Each route with a regular expression for its path, in which {name} has become a named group.
 _PATTERNS = [(re.compile(re.sub(r"\{(\w+)\}", r"(?P<\1>[^/]+)", route.path) + "/?"), route) for route in ROUTES]
 
 
@@ -298,7 +298,10 @@ def find(path: str, query: str) -> tuple[ApiRoute, Arguments]:
     for pattern, route in _PATTERNS:
         if match := pattern.fullmatch(path):
             given = parse_qs(query, keep_blank_values=True)
-            _check_names(route, list(given))
+            known = [param.name for param in route.parameters if not route.has_in_path(param)]
+            if unknown := [name for name in given if name not in known]:
+                message = f"unknown parameter {unknown[0][:80]!r}: {route.path} takes {', '.join(known) or 'none'}"
+                raise HttpRefusal(HTTPStatus.BAD_REQUEST, message)
             given |= {name: [unquote(text)] for name, text in match.groupdict().items()}
             return route, {
                 param.key or param.name: param.parse(given[param.name])
@@ -306,12 +309,3 @@ def find(path: str, query: str) -> tuple[ApiRoute, Arguments]:
                 if param.name in given
             }
     raise HttpRefusal(HTTPStatus.NOT_FOUND, f"unknown path {path[:80]!r}: /openapi.json lists all")
-
-
-def _check_names(route: ApiRoute, names: list[str]) -> None:
-    """Raise HttpRefusal if the route has no query parameter with one of these names."""
-    known = [parameter.name for parameter in route.parameters if not route.has_in_path(parameter)]
-    for name in names:
-        if name not in known:
-            accepted = ", ".join(known) or "none"
-            raise HttpRefusal(HTTPStatus.BAD_REQUEST, f"unknown parameter {name[:80]!r}: {route.path} takes {accepted}")

@@ -61,14 +61,13 @@ def _handle_api_request(run_dir: RunDir, request: HttpRequest) -> Response:
         return Response(_json_lines(route.handler(ask, arguments)), web.JSON_LINES)
     headers = {}
 
-    def ask_with_warnings(query: ControlRequest) -> Any:
-        """Send the query, and copy its warnings into the response's headers."""
+    def ask_and_copy_warnings(query: ControlRequest) -> Any:
         result = ask(query)
         if isinstance(result, dict) and result.get("warnings"):
             headers[documents.WARNINGS] = json.dumps(result["warnings"][:_MAX_WARNINGS])
         return result
 
-    return replace(_json_response(route.handler(ask_with_warnings, arguments)), headers=headers)
+    return replace(_json_response(route.handler(ask_and_copy_warnings, arguments)), headers=headers)
 
 
 def _json_response(document: Any) -> Response:

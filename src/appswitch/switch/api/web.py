@@ -60,8 +60,6 @@ class Response:
 
 
 class HttpRefusal(Exception):
-    """Rejects a request with an HTTP status and an error message."""
-
     def __init__(self, status: int, message: str) -> None:
         super().__init__(message)
         self.status = status
@@ -104,7 +102,6 @@ class HttpServer:
                 self._accept(listeners[fd])
 
     def _accept(self, listener: socket.socket) -> None:
-        """Accept a connection and start its thread, or reject it with 503 if a limit is reached."""
         try:
             sock, address = listener.accept()
         except OSError:
@@ -133,7 +130,6 @@ class HttpServer:
 
 
 def _handle_request(sock: socket.socket, application: Application, uid: int | None) -> None:
-    """Read one request, and send the application's response or an error."""
     head, request = _receive_head(sock), None
     try:
         request = parse(head, uid)

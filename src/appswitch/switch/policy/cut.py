@@ -80,7 +80,7 @@ class _Sweep:
         self._read_ends()
         for worker in sorted({entry.worker for entry in self._entries.values()}):
             self._visit_queue(queue_export.fetch(self._view.run_dir.state, worker), f"in worker {worker}")
-        self._visit_listeners()
+        self._visit_listener_queues()
         ends = self._read_ends()
         self._peers.prefetch_programs(ends.values())
         self._warn_of_queued_requests(end for end in queued if end.program in self._entries)
@@ -116,8 +116,7 @@ class _Sweep:
         self._peers.add(ends.values())
         return ends
 
-    def _visit_listeners(self) -> None:
-        """Check the connections that wait in the queue of each listener."""
+    def _visit_listener_queues(self) -> None:
         lengths = _queue_lengths()
         rows = {
             row.cookie: row
@@ -156,7 +155,8 @@ class _Sweep:
         if cut_sockets.is_open(sock) or (queued and cut_sockets.has_unread_data(sock)):
             allowed, unknown_reason = self._evaluate(end, cut_sockets.real_peer(sock))
             if unknown_reason:
-                if unknown_reason != EXITED or queued or not cut_sockets.peer_has_finished(sock):
+                is_finished = unknown_reason == EXITED and not queued and cut_sockets.peer_has_finished(sock)
+                if not is_finished:
                     self._warn(end, unknown_reason)
                 return
             if not allowed:
@@ -178,7 +178,7 @@ class _Sweep:
         if port == _DNS_PORT and not end.server:  # the switch answers DNS itself
             return True, ""
         own_party = self._access.party(self._entries[end.program].identity)
-        for thorough in (False, True):
+        for thorough in (False, True):  # make extra requests to other hosts only if the verdict is ambiguous
             peers = self._peers.candidates(end, real_peer, thorough=thorough)
             verdicts = {
                 allowed for peer in peers for allowed in self._outcomes(own_party, peer, port, serving=end.server)

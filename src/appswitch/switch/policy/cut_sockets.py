@@ -18,7 +18,7 @@ from appswitch.table.ends import End, read_ends
 
 Address = tuple[bytes, int]
 
-_AF_UNSPEC_ADDRESS = bytes(16)
+_AF_UNSPEC_ADDRESS = bytes(16)  # connecting a TCP socket to it resets its connection
 _SO_PEERNAME = 28
 
 
@@ -71,7 +71,7 @@ def real_peer(sock: socket.socket) -> Address | None:
     """Return the peer address of an IP socket. Unlike getpeername(2), this also works while it is connecting."""
     if sock.family != socket.AF_UNIX:
         with suppress(OSError):
-            size = 16 if sock.family == socket.AF_INET else 28
+            size = 16 if sock.family == socket.AF_INET else 28  # of sockaddr_in or sockaddr_in6
             return sockaddr.decode(sock.getsockopt(socket.SOL_SOCKET, _SO_PEERNAME, size))
     return None
 

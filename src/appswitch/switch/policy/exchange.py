@@ -1,6 +1,6 @@
 """Replicates policy versions between hosts, and validates what other hosts announce.
 
-Each host publishes these *records*, small values in the service table that gossip copies to all hosts:
+Each host publishes these *records*, small values in the service table that gossip copies to all hosts ("" is this one):
 
 kind, key               value
 policy, ""              a `Head` as a map; 0.2.0 has only "cluster", "has" and "offers"
@@ -49,7 +49,6 @@ class CutReport(NamedTuple):
     unjudged: list[str]
 
     def truncated(self) -> CutReport:
-        """Return a copy that is small enough for a record."""
         lines, omitted = self.unjudged[:_MAX_LINES], len(self.unjudged) - _MAX_LINES
         rest = [f"{omitted} more connections: see `appswitch logs` on that host"] if omitted > 0 else []
         return self._replace(unjudged=[line[:_MAX_LINE_LENGTH] for line in lines] + rest)
@@ -156,6 +155,7 @@ def publish(
     heads: dict[str, Head],
     failure: PolicyFailure | None,
     cut: CutReport | None,
+    *,
     is_admin: bool = False,
 ) -> None:
     """Announce this host's versions, and offer the content of some. Raises OSError if the table is full.

@@ -1,4 +1,4 @@
-"""The history of policy versions, and the JSON file that preserves it across restarts and reboots.
+"""The policy versions that this host retains, and the JSON file that preserves them across restarts and reboots.
 
 The newest version is the current one. A version is *overruled* if the current one was applied on a host that had not
 received it, for example during a partition.
@@ -22,9 +22,7 @@ _FORMAT = 1
 
 
 class History(NamedTuple):
-    """The policy versions that a host retains."""
-
-    cluster: str  # the label of the cluster that they belong to, or ""
+    cluster: str  # the label of the cluster that the versions belong to, or ""
     packed: dict[str, bytes]  # the serialized versions by id, oldest first
     proofs: Mapping[str, bytes] = MappingProxyType({})  # in a secure cluster, their signatures by id
 

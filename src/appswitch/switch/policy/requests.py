@@ -62,8 +62,11 @@ def _history_row(versions: History, id_: str) -> Row:
 def _show(versions: History, wanted: str | None) -> Row | None:
     """Return the version with the number or id `wanted`, with its text. The default is the current version, if any."""
     matching = [id_ for id_ in versions.packed if wanted in (None, id_, str(number_of(id_)))]
-    # If versions share a number after a conflict, the winner sorts last and is chosen.
-    matching.sort(key=versions.overruled(versions.packed).__contains__, reverse=True)
-    if not matching and wanted is not None:
+    if not matching:
+        if wanted is None:
+            return None
         raise SwitchError(f"there is no version {wanted[:80]!r}: `appswitch policy history` shows those that are kept")
-    return _history_row(versions, matching[-1]) | {"text": versions.version(matching[-1]).text} if matching else None
+    overruled = versions.overruled(versions.packed)
+    winners = [id_ for id_ in matching if id_ not in overruled]  # versions may share a number after a conflict
+    newest = (winners or matching)[-1]
+    return _history_row(versions, newest) | {"text": versions.version(newest).text}

@@ -150,7 +150,7 @@ class Store:
     def _catch_up(self) -> History:
         """Do the work of `catch_up` with the lock held. A failure is announced to other hosts before it is raised."""
         heads = exchange.cluster_heads(self.table, self.cluster)
-        updated = self._merged(heads)
+        updated = self._merged_with_offers(heads)
         if updated.current is None:
             return updated
         try:
@@ -166,8 +166,7 @@ class Store:
             raise
         return updated
 
-    def _merged(self, heads: dict[str, Head]) -> History:
-        """Return this host's history merged with the versions that other hosts offer."""
+    def _merged_with_offers(self, heads: dict[str, Head]) -> History:
         updated = self.versions()
         if self.founder:
             updated = updated._replace(cluster=self.cluster)
@@ -199,7 +198,8 @@ class Store:
             self._enforce(updated.version(current), _parse_version(updated, current))
         try:
             # After a failed fsync the file may look right without being on disk.
-            (history.save if previous.failure else history.ensure_saved)(self.path, updated)
+            save = history.save if previous.failure else history.ensure_saved
+            save(self.path, updated)
         except OSError as error:
             failure = PolicyFailure(current, _save_error_message(current, self.path, error))
             if failure != previous.failure:
@@ -221,7 +221,7 @@ class Store:
                 log.warning("%s", text)
                 title = updated.version(id_).title
                 events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, title, text)])
-        exchange.publish(self.table, updated, heads, failure, cut, bool(self._admin_secret()))
+        exchange.publish(self.table, updated, heads, failure, cut, is_admin=bool(self._admin_secret()))
 
     def _enforce(self, version: Version, document: PolicyDocument) -> None:
         """Write the policy into the table. If it has changed, wait until the other processes have applied it."""

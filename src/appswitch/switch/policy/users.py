@@ -20,7 +20,7 @@ def publish_local(table: Table, uids: Iterable[int]) -> bool:
     """
     _put_if_changed(table, CAPABILITIES, list(capabilities.CURRENT))
     wanted = set(map(str, uids))
-    for uid, name in _local_names(wanted).items():
+    for uid, name in _names_in_etc_passwd(wanted).items():
         _put_if_changed(table, uid, name)
     return all(table.records.get(USERS, uid) is not None for uid in wanted)
 
@@ -47,8 +47,7 @@ def name_of(uid: int) -> str:
         return ""
 
 
-def _local_names(uids: set[str]) -> dict[str, str]:
-    """Map those of `uids` that /etc/passwd lists to their names."""
+def _names_in_etc_passwd(uids: set[str]) -> dict[str, str]:
     names: dict[str, str] = {}
     with suppress(OSError), open("/etc/passwd", "rb") as file:
         for fields in (line.split(b":") for line in file):

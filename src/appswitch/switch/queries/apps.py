@@ -1,4 +1,7 @@
-"""Reports a running application to `appswitch app`: its local programs, and the services and hosts with its names."""
+"""Reports a running application to `appswitch app`: its local programs, and the services and hosts with its names.
+
+An application is a set of programs that one file describes. Each has the tag `app.file`, which identifies that file.
+"""
 
 from __future__ import annotations
 
@@ -45,7 +48,7 @@ def application(view: View, table: Table, request: GetApp) -> Row:
                 "loopback": row.own_only,
             }
             for row in rows
-            if row.remote or row.proto == UDP or listening.get(row.cookie)
+            if row.remote or row.proto == UDP or listening.get(row.cookie)  # skip closed local listeners
         ],
         "hosts": {
             name: sorted({claim.host for claim in table.claims(vip) if claim.name == name})

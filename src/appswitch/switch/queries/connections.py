@@ -24,7 +24,6 @@ from appswitch.table.store import Table
 
 
 def connections(view: View) -> list[Row]:
-    """Return a row for each open end, ordered by program."""
     files = sorted(name for name in os.listdir(view.run_dir.state) if name.startswith("ends-"))
     ends = [end for name in files for end in read_ends(f"{view.run_dir.state}/{name}")]
     kernel_ends = kernel_sockets.connections(view.run_dir.table)
@@ -87,7 +86,8 @@ def connections_with_peer_parts(view: View, table: Table) -> list[Row]:
 
     @cache
     def listener_labels(vip: bytes, port: int) -> set[str | None]:
-        return {row.label for row in table.lookup(vip, port)[0]}
+        listeners, _ = table.lookup(vip, port)
+        return {row.label for row in listeners}
 
     def connection_key(end: Row) -> tuple[tuple[bytes, int], str]:
         """Return a key that both ends share. It uses the virtual IP, because each application has its own loopback."""

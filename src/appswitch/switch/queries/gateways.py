@@ -1,7 +1,7 @@
 """Provides the gateway fields of `status`, `members` and `services`.
 
 A gateway is a host that carries traffic between the cluster and the outside. A `Publication` is a program's request
-that gateways open a port for one of its services.
+that gateways (those named in `at`) open a port (`outer`) for one of its services (at port `inner`).
 """
 
 from __future__ import annotations
@@ -35,14 +35,10 @@ class GatewayListing:
 
     def status(self) -> Row | None:
         """Return the state of this host's gateway, or None if this host is not one."""
-        local = self._gateways.get(self._own_host)
-        ports = sorted(self._port_holders.get(self._own_host, ()))
-        return local and {
-            "roles": local.roles,
-            "addresses": local.addresses,
-            "ports": ports,
-            "problems": local.problems,
-        }
+        if (local := self._gateways.get(self._own_host)) is None:
+            return None
+        ports = sorted(self._port_holders[self._own_host])
+        return {"roles": local.roles, "addresses": local.addresses, "ports": ports, "problems": local.problems}
 
     def rows_for_service(self, service: Service) -> list[Row]:
         """Return a row for each gateway that should publish the service: its addresses there, or why there are none."""

@@ -87,7 +87,10 @@ def events(view: View, table: Table, query: ListEvents) -> Row:
 def _local_result(
     listing: str, readings: list[Reading], select: Callable[[Any], Row | None], request: HistoryQuery
 ) -> Row:
-    """Build this host's result: the newest records within the limits. `select` makes a row, or None to skip it."""
+    """Build this host's result: the newest records within the limits. `select` makes a row, or None to skip it.
+
+    A ring's records are (nanoseconds since boot, key in its `descriptions`, setup time in microseconds or 0).
+    """
     now, boot, limit = clock.now(), clock.boot(), _limit(request)
     earliest = 0 if request.seconds is None else now - request.seconds * 1e9
     matching = []
@@ -103,8 +106,9 @@ def _local_result(
     if len(newest) == limit:
         earliest = newest[0][0] if newest else now
     lost, warnings = sum(reading.lost for reading in readings), []
-    complete_since = max((ring.records[0][0] if ring.records else now for ring in readings if ring.lost), default=0)
-    following = request.seen is not None
+    oldest_times = (ring.records[0][0] if ring.records else now for ring in readings if ring.lost)
+    complete_since = max(oldest_times, default=0)  # no ring has overwritten a later record
+    following = request.seen is not None  # the caller has a cursor
     if not following and complete_since > max(0, earliest):
         warnings.append(
             f"{lost:,} older {listing} were overwritten: the last {(now - complete_since) / 1e9:,.1f} s are complete"

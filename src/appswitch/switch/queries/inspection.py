@@ -71,15 +71,14 @@ def compose(
         "owners": sorted({row["uid"] for row in rows}),
         "tags": sorted({tag for row in rows for tag in row["tags"]}),
         "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
-        "programs": [row | {"options": _options(entry)} for row, entry in zip(programs, entries, strict=True)],
+        "programs": [row | {"options": _options_as_given(entry)} for row, entry in zip(programs, entries, strict=True)],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
         "denials": [row for row in denials if row["program"] in numbers or row["service"] in labels][-_MAX_DENIALS:],
     }
 
 
-def _options(entry: ProgramEntry) -> Row:
-    """Return the program's options in the form in which they were given to `run`."""
+def _options_as_given(entry: ProgramEntry) -> Row:
     options = entry.options
     return {
         "transport": options.transport,

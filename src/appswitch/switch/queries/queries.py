@@ -38,7 +38,6 @@ from appswitch.trap import core, sigpipe
 
 
 def status(view: View, table: Table) -> Row:
-    """Return the switch's state, counters and problems."""
     stats = view.run_dir.stats
     total = summed(counters.read(f"{stats}/{name}") for name in sorted(os.listdir(stats)))
     rows = live_services(table)
@@ -107,7 +106,6 @@ def live_services(table: Table) -> list[Service]:
 
 
 def services(view: View, table: Table) -> list[Row]:
-    """Return a row for each service instance on any host."""
     now, own_host = time.time(), view.host
     rows = live_services(table) + [row for row in table.all_services() if row.remote]
     rows.sort(key=lambda row: (row.vip, row.port, row.proto, row.since, row.host, row.instance))

@@ -1,4 +1,8 @@
-"""Answers `appswitch resolve`: predicts what a connect() would do and why, with the routing code of a real one."""
+"""Answers `appswitch resolve`: predicts what a connect() would do and why, with the routing code of a real one.
+
+That code decides to `Reach` an instance, `Deny` (by policy), `Refuse` (no listener), `Translate` a Kubernetes ClusterIP
+to an endpoint, or go outside: directly, `ByGateway`, or `ByEngine` (over a container engine's network).
+"""
 
 from __future__ import annotations
 
@@ -74,7 +78,6 @@ def unknown_name_error(name: str, names: Iterable[str]) -> SwitchError:
 
 
 def known_names(table: Table, entries: Iterable[ProgramEntry]) -> set[str]:
-    """Return the names of this host's programs and of all services."""
     names = {entry.identity.name for entry in entries} | {row.name for row in table.all_services()}
     return {name for name in names if name}
 
@@ -88,7 +91,7 @@ def _parse_target(
     host, colon, digits = text.rpartition(":")
     if not colon:
         host, digits = text, ""
-    if (colon and not digits) or (digits and not (digits.isascii() and digits.isdecimal() and int(digits) <= 65535)):
+    if colon and not (digits.isascii() and digits.isdecimal() and int(digits) <= 65535):
         raise SwitchError(f"resolve takes NAME or NAME:PORT with a port from 1 to 65535, not {text!r}")
     port = int(digits or 0)
     with suppress(ValueError):
@@ -109,7 +112,7 @@ def _find_client(
     """Return the client to simulate: the local program `wanted`, or an anonymous one with the request's tags."""
     if wanted is None:
         return Identity(None, link_local(b"resolve"), check_tags(request.tags), request.uid, named=False), None
-    for entry in sorted(entries, key=lambda entry: entry.identity.part is not None):
+    for entry in sorted(entries, key=lambda entry: entry.identity.part is not None):  # applications' programs last
         if wanted in (entry.identity.name, entry.identity.label, unpack(entry.identity.vip), str(entry.number)):
             return entry.identity, entry
     names = [name for entry in entries if entry.identity.name for name in (entry.identity.name, entry.identity.label)]
@@ -156,7 +159,7 @@ def _resolve_port(
     if not isinstance(decision, cluster_ip.Translate):
         return result | _describe(view, decision, client, entry)
     service = decision.service
-    choice = next(cluster_ip.choices(service, (destination, port), 0, decide))
+    choice = next(cluster_ip.choices(service, (destination, port), first=0, decide=decide))
     result |= _describe(view, choice.decision, client, entry)
     if not service.endpoints:
         return result | {"rule": f"{service.name} has no ready endpoint"}
@@ -171,10 +174,10 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
     if isinstance(decision, Deny):
         rule = decision.rule
         if decision.outside:
-            rule = f"{decision.service}, and {rule}" + " denies it" * bool(decision.line)
+            rule = f"{decision.service}, and {rule}" + (" denies it" if decision.line else "")
         return {"decision": "denied", "rule": rule, "line": decision.line or None, "error": "EACCES"}
     if isinstance(decision, Reach):
-        chosen = balance.order(decision.instances, 0, Random(0), client=client.vip) or decision.instances
+        chosen = balance.order(decision.instances, turn=0, random=Random(0), client=client.vip) or decision.instances
         verdict = decision.verdicts[decision.instances.index(chosen[0])]
         return {
             "decision": "allowed",
@@ -189,7 +192,9 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
         rule = f"{decision.service}, if its engine's network lets it through ({verdict.rule})"
     else:
         route = "by an egress gateway" if isinstance(decision, ByGateway) else "straight to the network"
-        rule = f"not an AppSwitch address: {route}" + f", as {verdict.rule} allows" * bool(verdict.line)
+        rule = f"not an AppSwitch address: {route}"
+        if verdict.line:
+            rule += f", as {verdict.rule} allows"
     return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
 
 

@@ -1,4 +1,4 @@
-"""Aggregates flows (recorded connection attempts) for `appswitch top`, the map and the metrics.
+"""Aggregates flows (recorded connection attempts) for `appswitch top`, the map of `appswitch ui`, and the metrics.
 
 `traffic` gives rates and setup times over the last seconds, for each service and each *link*, a pair of client and
 service. `flow_totals` gives counts and histograms since the switch started.
@@ -40,6 +40,7 @@ def traffic(view: View, table: Table, request: GetTraffic) -> Row:
 
     def add_result(_: str, result: Any) -> None:
         for group, keys in _GROUP_KEYS.items():
+            # `details` has the fields that older versions do not send.
             details = result["details"][group] if "details" in result else [{}] * len(result[group])
             for (names, packed), detail in zip(result[group], details, strict=True):
                 if len(names) != len(keys) or not all(isinstance(name, str | None) for name in names):
@@ -95,8 +96,10 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
 def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, TrafficLoad]]:
     """Yield each distinct flow's load over the last `seconds`, or over the time that the ring buffer covers if less."""
     earliest = now - seconds * 1e9
-    if reading.lost and reading.records and reading.records[0][0] > earliest:
-        seconds = max(1, max(now, reading.records[-1][0]) - reading.records[0][0]) / 1e9
+    if reading.lost and reading.records:
+        oldest, newest = reading.records[0][0], reading.records[-1][0]  # nanoseconds since boot, as is `now`
+        if oldest > earliest:
+            seconds = max(1, max(now, newest) - oldest) / 1e9
     times = defaultdict(list)
     for timestamp, key, microseconds in reversed(reading.records):
         if timestamp < earliest:
@@ -108,7 +111,8 @@ def loads(reading: Reading, now: int, seconds: float) -> Iterator[tuple[Flow, Tr
             yield flow, TrafficLoad(count, count / seconds, setups=Counter(filter(None, values)))
         else:
             load = TrafficLoad(refusals=count, refusals_per_s=count / seconds, reason=flow.rule)
-            load.denied, load.unresolved = count * (flow.verdict == DENIED), count * flow.is_lookup
+            load.denied = count if flow.verdict == DENIED else 0
+            load.unresolved = count if flow.is_lookup else 0
             load.refused_port = flow.port or None
             yield flow, load
 

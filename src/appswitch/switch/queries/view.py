@@ -22,8 +22,6 @@ _DEFAULT_NETWORK = ipaddress.IPv4Network(DEFAULT_RANGE)
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """The supervisor's state when the query arrived."""
-
     run_dir: RunDir
     started: float  # by the monotonic clock
     processes: list[tuple[str, int]]  # the role and pid of each process of the switch
@@ -32,7 +30,7 @@ class View:
     entries: list[ProgramEntry]  # this host's programs
     cluster: dict[str, Any] | None = None
     network: ipaddress.IPv4Network = _DEFAULT_NETWORK  # the range of virtual IPs
-    missing: tuple[tuple[str, str], ...] = ()  # the features that the kernel lacks
+    missing: tuple[tuple[str, str], ...] = ()  # each feature that the kernel lacks, and the consequence
     #: The uid of the user who sent the query.
     caller_uid: int = -1
     #: Problems that only the supervisor knows about.
@@ -56,7 +54,6 @@ class View:
 
 
 def iso(timestamp: float) -> str:
-    """Format a Unix timestamp as ISO 8601 in UTC."""
     return datetime.datetime.fromtimestamp(timestamp, datetime.UTC).isoformat(timespec="milliseconds")
 
 

@@ -143,11 +143,11 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     """Store the programs in the keeper, then resume them as after a supervisor's crash."""
     keeper, workers = context.keeper, context.roles.workers
     entries = entries_of(snapshot.items)
-    keeper.put("numbers", snapshot.items["numbers"].document)
+    keeper.put("numbers", snapshot.items["numbers"].document)  # the next program's number
     context.children.allow_pids(snapshot.pids)
     programs.pool.distribute(entries)
     for entry in entries:
-        entry.fenced = ""  # it loses any dedicated worker
+        entry.fenced = ""  # why it had a worker of its own; it now shares one again
         # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)

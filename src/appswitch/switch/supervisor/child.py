@@ -64,7 +64,7 @@ class PidRing:
         self._slots[slot] = pid
 
     def retire(self, pid: int) -> None:
-        """Allow the slot of an idle worker to be reused."""
+        """Allow the slot of a worker that exits because it is idle to be reused."""
         for slot in [slot for slot, each in self._slots.items() if each == pid]:
             del self._slots[slot]
             self._retired.append(slot)
@@ -98,7 +98,7 @@ class Child:
         self.recycled_at = float("-inf")
         self.channel: socket.socket | None = None
         self.throttle = Throttle()
-        #: Unsent messages, as (program number, data, descriptors).
+        #: Unsent messages, as (program number or 0, data, descriptors). Sending does not close the descriptors.
         self._queue: deque[tuple[int, bytes, list[int]]] = deque()
 
     @property
@@ -163,7 +163,7 @@ class Child:
             self.channel = None
 
     def send(self, number: int, message: Message) -> bool:
-        """Send or queue a message about program `number`; keep its descriptors open. Return whether any is queued."""
+        """Send or queue a message about program `number`. Return whether any message is still queued."""
         if self.channel is None:
             return False
         self._queue.append((number, *codec.encode(message)))
@@ -171,7 +171,7 @@ class Child:
 
     def forget_program(self, number: int) -> None:
         """Drop the queued messages about a program whose descriptors are about to be closed."""
-        self._queue = deque(item for item in self._queue if item[0] != number)
+        self._queue = deque((about, data, fds) for about, data, fds in self._queue if about != number)
 
     def flush(self) -> bool:
         """Send the queued messages, and return whether any are left."""
@@ -215,11 +215,9 @@ def receive(channel: socket.socket, role: str) -> Iterator[Message]:
 def receive_remaining(channel: socket.socket, role: str) -> Iterator[Message]:
     """Yield all the messages that a child sent before it exited."""
     received = True
-    try:
+    with suppress(EOFError):
         while received:
             received = False
             for item in receive(channel, role):
                 received = True
                 yield item
-    except EOFError:
-        pass

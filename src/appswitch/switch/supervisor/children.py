@@ -129,7 +129,6 @@ class Children:
             child.abandon()
 
     def _reap(self, child: Child, status: Exit) -> None:
-        """Handle the last messages of a child that has exited, and replace it if it is needed."""
         channel, child.channel = child.channel, None
         if channel is not None:
             self._loop.forget(channel.fileno())

@@ -49,13 +49,13 @@ _NOT_IN_A_CLUSTER = (
 
 
 class Cluster:
-    """Runs the router while this switch is a member. The keeper process stores the state for the next supervisor."""
+    """Runs the router while this switch is a member. The keeper, a process, holds the state for the next supervisor."""
 
     def __init__(self, context: SupervisorContext, membership_path: str) -> None:
         self._run_dir, self._roles, self._router = context.run_dir, context.roles, context.roles.router
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.membership_path = membership_path
-        self._file = MembershipFile(membership_path, Timer(context.loop, self._retry_save))
+        self._file = MembershipFile(membership_path, Timer(context.loop, self._save_and_confirm_keys))
         #: For each child, the number of `SetNode` messages that it has not acknowledged.
         self._unacknowledged: Counter[Child] = Counter()
         self.membership: Membership | None = None
@@ -93,7 +93,7 @@ class Cluster:
         """Start the router. With `must_join`, a seed must accept this host; if also `rejoining`, none may refuse it."""
         if settings.drained:
             with closing(Table(self._run_dir.table)) as table:
-                table.marks.put([states.HOST], states.DRAIN, draining.DrainRequest(draining.DRAIN).mark(0))
+                table.marks.put([states.HOST], states.DRAIN, draining.DrainRequest(draining.DRAIN).mark(now=0))
                 table.announce_drain()
         settings = self._with_host_state(settings)
         self._file.load()
@@ -137,7 +137,6 @@ class Cluster:
         return replace(member, drained=drained, options=membership.saved_options(options))
 
     def problems(self) -> tuple[str, ...]:
-        """Return the warnings for `status`."""
         return (f"a restart would lose recent changes; {self._file.error}",) if self._file.error else ()
 
     def join(self, client: ControlClient, request: JoinCluster) -> None:
@@ -149,15 +148,28 @@ class Cluster:
 
     def leave(self, client: ControlClient, request: LeaveCluster) -> None:
         self._check_ready(client)
-        self._leave(force=request.force)
+        if not request.force:
+            trust_file.check_removable(self.membership_path)
+        if self.membership is None:
+            removed = [membership.remove(self.membership_path), trust_file.remove(self.membership_path)]
+            if any(removed):
+                raise SwitchError("this switch is not in a cluster; its saved membership was removed")
+            raise SwitchError("this switch is not in a cluster")
+        membership.remove(self.membership_path)
+        self._begin_leaving(None)
         self._waiting.append(self._hold(client))
 
     def send_token(self, client: ControlClient, _: GetToken) -> None:
         self._check_owner(client)
-        if self.membership is not None and self.membership.secure:
+        if self.membership is None:
+            raise SwitchError(_NOT_IN_A_CLUSTER)
+        if self.membership.secure:
             self.manage_trust(client, ManageTrust(action="token"))
-        else:
-            self._control.finish(client, {"ok": True, "result": self._token()})
+            return
+        if not self.node.address:
+            raise SwitchError("this host currently has no address at which others can reach it: check its network")
+        token = self.membership.token((self.node.address, self.membership.gossip_port), self._join_seeds)
+        self._control.finish(client, {"ok": True, "result": token})
 
     def manage_trust(self, client: ControlClient, request: ManageTrust) -> None:
         """Forward the request to the router, whose reply goes to the client."""
@@ -216,17 +228,6 @@ class Cluster:
             self._await_router(_ROUTER_TIMEOUT)
             self._children.send(self._router, messages.Join(list(settings.seeds), rejoin))
 
-    def _leave(self, *, force: bool) -> None:
-        if not force:
-            trust_file.check_removable(self.membership_path)
-        if self.membership is None:
-            removed = [membership.remove(self.membership_path), trust_file.remove(self.membership_path)]
-            if any(removed):
-                raise SwitchError("this switch is not in a cluster; its saved membership was removed")
-            raise SwitchError("this switch is not in a cluster")
-        membership.remove(self.membership_path)
-        self._begin_leaving(None)
-
     def _begin_leaving(self, failure: str | None) -> None:
         """Start leaving the cluster. `failure` is reported once this host has left."""
         self._file.cancel_retry()
@@ -234,13 +235,6 @@ class Cluster:
         self._leaving = True
         self._await_router(_ROUTER_TIMEOUT if self._router.alive else 0.0)
         self._children.dismiss(self._router)  # it leaves the cluster before it exits
-
-    def _token(self) -> str:
-        if self.membership is None:
-            raise SwitchError(_NOT_IN_A_CLUSTER)
-        if not self.node.address:
-            raise SwitchError("this host currently has no address at which others can reach it: check its network")
-        return self.membership.token((self.node.address, self.membership.gossip_port), self._join_seeds)
 
     def _require_router(self) -> None:
         if self.membership is None or not self.node.host:
@@ -379,7 +373,7 @@ class Cluster:
         """Remove the WireGuard device, after the router has exited for good."""
         trust_file.remove_tunnel(self.membership_path)
 
-    def _retry_save(self) -> None:
+    def _save_and_confirm_keys(self) -> None:
         self._save()
         self._confirm_keys()
 
@@ -403,8 +397,7 @@ class Cluster:
             self._file.cancel_retry()
             self._children.dismiss(self._router)
         elif not self._leaving:
-            self._save()  # save what has changed during the join
-            self._confirm_keys()
+            self._save_and_confirm_keys()  # they may have changed during the join
         self._finish(reason)
 
     def _complete_leave(self) -> None:

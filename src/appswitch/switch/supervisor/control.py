@@ -40,12 +40,11 @@ class ControlClient:
         #: The descriptors of the request that is being handled. They are closed unless its handler takes them.
         self.fds: list[int] = []
         self.entry: ProgramEntry | None = None
-        self.is_launcher = False
+        self.is_launcher = False  # the client is the C version of `appswitch run`
         self.busy = False
 
     @property
     def is_owner_or_root(self) -> bool:
-        """Whether the client's user is the one who runs the switch, or root."""
         return self.uid in (0, os.geteuid())
 
 

@@ -33,6 +33,7 @@ _COUNTS: dict[str, tuple[int, ...]] = {
 _TUN = os.makedev(10, 200)  # /dev/net/tun (Documentation/admin-guide/devices.txt)
 _INET = (socket.AF_INET, socket.AF_INET6)
 _NETLINK_ROUTE, _NETLINK_SOCK_DIAG = 0, 4
+_SOCK_TYPE_MASK = 0xF  # without flags such as SOCK_NONBLOCK
 #: The allowed families, type and protocol for each kind of socket.
 _SOCKETS = {
     "acceptors": (_INET, socket.SOCK_STREAM, socket.IPPROTO_TCP),
@@ -89,7 +90,7 @@ def _is_socket(fd: int, families: tuple[int, ...], kind: int, protocol: int | No
         return False
     sock = socket.socket(fileno=fd)
     try:
-        return sock.family in families and sock.type & 0xF == kind and protocol in (None, sock.proto)
+        return sock.family in families and sock.type & _SOCK_TYPE_MASK == kind and protocol in (None, sock.proto)
     finally:
         sock.detach()
 

@@ -113,6 +113,7 @@ class Draining:
 
 
 def _contains_process(entry: ProgramEntry, pid: int | None) -> bool:
+    """Return whether the process is in the program's network namespace. None matches every program."""
     try:
         return pid is None or program_cgroup.namespace_of(pid) == namespace.of_socket(entry.diags.queries)
     except OSError:
@@ -131,12 +132,12 @@ def _mark(table: Table, request: DrainRequest, entries: list[ProgramEntry]) -> N
 
 def _row(table: Table, entry: ProgramEntry | None) -> wire.Message:
     """Return the reply's row for a program, or for the host if `entry` is None."""
-    mark = states.most_severe(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, 0)
+    mark = states.most_severe(table.marks.of(states.HOST), table.marks.of(entry.number) if entry else {}, instance=0)
     return {
         "program": entry and entry.number,
         "name": entry and entry.identity.name_or_address,
         "part": entry and entry.identity.part,
         "state": mark.state,
         "reason": mark.detail or None,
-        "waiting": mark.until is not None,
+        "waiting": mark.until is not None,  # for its connections to close
     }

@@ -19,10 +19,8 @@ OnExit = Callable[[processes.Exit], object]
 
 
 class ForkedProcess(NamedTuple):
-    """A forked process. `pidfd` is valid until its `on_exit` has returned."""
-
     pid: int
-    pidfd: int
+    pidfd: int  # valid until the process's `on_exit` has returned
 
 
 class Forks:
@@ -32,6 +30,7 @@ class Forks:
         self._loop, self._detach = loop, detach
         #: One pipe for each child that has not closed its copies yet. It becomes readable when the child has.
         self._closing: set[int] = set()
+        #: The callbacks of `after_children_closed`, each with the pipes that it still waits for.
         self._waiting: list[tuple[set[int], Callable[[], None]]] = []
 
     def spawn(

@@ -27,7 +27,7 @@ from appswitch.switch.supervisor.context import SupervisorContext
 log = logging.getLogger("appswitch.supervisor")
 
 _IN_CLOSE_WRITE, _IN_MOVED_TO, _IN_CREATE, _IN_Q_OVERFLOW = 0x8, 0x80, 0x100, 0x4000
-_EVENT = struct.Struct("=iIII")
+_EVENT = struct.Struct("=iIII")  # struct inotify_event: watch, mask, cookie, length of the name
 _CLONE_NEWNS, _CLONE_NEWUSER = 0x00020000, 0x10000000
 
 
@@ -61,7 +61,7 @@ class HostFiles:
         self._changed_again = self._running
         if self._running or not entries:
             return
-        keep = [entry.diags.queries for entry in entries if entry.attached]
+        keep = [entry.diags.queries for entry in entries if entry.attached]  # sockets in their network namespaces
         work = partial(_remount, entries, self._run_dir.resolv_conf, self._run_dir.stats)
         try:
             self._forks.spawn("appswitch-etc", work, keep, signal.SIGTERM, self._on_exit)
@@ -137,9 +137,9 @@ def _inode(pid: int | str, kind: str) -> int:
 
 def _enter(pid: int) -> None:
     """Enter the mount namespace of a process. Users other than root must enter its user namespace, too."""
-    foreign = os.geteuid() != 0 and _inode(pid, "user") != _inode("self", "user")
+    enter_user = os.geteuid() != 0 and _inode(pid, "user") != _inode("self", "user")
     pidfd = os.pidfd_open(pid)
     try:
-        libc.call("setns", pidfd, _CLONE_NEWNS | (_CLONE_NEWUSER if foreign else 0))
+        libc.call("setns", pidfd, _CLONE_NEWNS | (_CLONE_NEWUSER if enter_user else 0))
     finally:
         os.close(pidfd)

@@ -96,7 +96,8 @@ class Isolation:
         own_workers = {entry.worker for entry in fenced if entry.identity.uid == uid}
         free = [index for index in range(self._shared_count, len(self._workers)) if not loads[index]]
         if len(own_workers) < MAX_FENCED_PER_USER and (free or len(loads) < MAX_FENCED):
-            if not free:
-                self._add_worker()
-            return free[0] if free else len(self._workers) - 1
+            if free:
+                return free[0]
+            self._add_worker()
+            return len(self._workers) - 1
         return min(own_workers or loads, key=lambda index: loads[index])

@@ -58,6 +58,7 @@ class KeeperLink:
         self._loop, self._keeper_main, self._forks = loop, run_keeper, forks
         self.stored = stored
         self._link: ProcessLink | None = None
+        #: For each dropped key, the callbacks that wait for the keeper to close its copies.
         self._dropping: dict[str, list[Callable[[], None]]] = {}
         self._backoff = RestartBackoff(ready_at=time.monotonic())
         self._was_executed = False

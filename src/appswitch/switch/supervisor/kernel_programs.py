@@ -60,6 +60,7 @@ class KernelPrograms:
         return next((each.fds["hooks"] for each in self._registry.attached() if each.fds.get("hooks")), [])
 
     def is_wanted(self) -> bool:
+        """Return whether a running program needs the compiler."""
         return bool(self._hooks())
 
     def attach(self, entry: ProgramEntry, fds: dict[str, list[int]]) -> None:
@@ -113,7 +114,7 @@ class KernelPrograms:
 
     def on_program_exit(self, entry: ProgramEntry) -> None:
         """Remove the cgroup of an exited program, and stop the compiler if no program needs it."""
-        for group in entry.fds.pop("cgroup", ()):
+        for group in entry.fds.pop("cgroup", ()):  # one with `--generator kernel`, otherwise none
             self._remove_cgroup(group, _REMOVAL_TRIES)
             if self.is_wanted():
                 return

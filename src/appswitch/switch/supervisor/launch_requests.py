@@ -28,7 +28,7 @@ from appswitch.trap.options import KERNEL, PTRACE
 #: Any other option is left to Python.
 _OPTIONS = (*run_arguments.OPTIONS, RUN_DIR)
 #: These bound the work for one request.
-_MAX_ARGUMENTS, _MAX_TEXT = 1024, 32 << 10
+_MAX_ARGUMENTS, _MAX_TEXT, _HOST_NAME_MAX = 1024, 32 << 10, 64
 #: Read at import, because a checkout may change before a supervisor restarts.
 _BUILD_ID = launcher.build_id()
 _MALFORMED = "the launcher's request is malformed or too large"
@@ -52,7 +52,7 @@ class LaunchRequests:
     def register(self, client: ControlClient, request: Launch) -> None:
         registration, _ = self._parse(request)
         hosts, hostname = _bytes(request.hosts), _text(request.nodename)
-        if len(hostname) > 64 or not hostname.isascii():
+        if len(hostname) > _HOST_NAME_MAX or not hostname.isascii():
             raise SwitchError(_MALFORMED)
         entry, warnings = self._programs.admit(client, registration)
         client.is_launcher = True

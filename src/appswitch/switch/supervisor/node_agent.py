@@ -1,7 +1,8 @@
-"""Handles the `kubernetes` request, in which the node agent reports Services and pods under a lease.
+"""Handles the `kubernetes` request, in which AppSwitch's agent on a Kubernetes node reports Services and pods.
 
-A connection first sends the whole state, then changes; None deletes an entry. A nonzero `lease` completes a report.
-When it expires, ClusterIPs fall back to kube-proxy and pods to the pod network. Open connections are not affected.
+A connection first sends the whole state, then changes; None deletes an entry. A nonzero `lease` completes a report, and
+is the seconds for which it holds. After that, ClusterIPs fall back to kube-proxy and pods to the pod network. Open
+connections are not affected.
 """
 
 from __future__ import annotations
@@ -68,7 +69,8 @@ class NodeAgent:
         pods: Mapping[str, PodFacts | None],
         lease: float,
     ) -> None:
-        if client is self._client and self._lease.pending and not (services or pods or self._pods_changed):
+        is_unchanged = not (services or pods or self._pods_changed)
+        if client is self._client and self._lease.pending and is_unchanged:  # only a renewal
             if lease:
                 self._lease.start(lease)
             return
@@ -85,7 +87,7 @@ class NodeAgent:
                 self._pods_changed = True
             if not lease:
                 return
-            table.cluster_ips.update(dict.fromkeys(self._stale))
+            table.cluster_ips.update(dict.fromkeys(self._stale))  # None deletes them
             self._stale.clear()
             if self._pods_changed:
                 table.cluster_ips.set_lease(self._pods)
@@ -109,6 +111,7 @@ class NodeAgent:
 
 
 def _pod(texts: Sequence[str], selected: bool | None, uid: str) -> PodFacts:
+    """Validate a pod's tags. `selected` says whether a NetworkPolicy selects the pod, if that is known."""
     tags = check_tags(texts)
     if not all(key == engine_tags.SERVICE_ACCOUNT or key.startswith(engine_tags.LABEL) for key, _ in tags):
         raise ValueError("a pod has a tag that is neither a label nor its service account")

@@ -42,12 +42,12 @@ class OpenRequests:
             )
         if entry.identity.name is None:
             raise SwitchError(opening.NEEDS_NAME)
-        self._open(entry, Opening(port, port), client.uid)
+        self._open(entry, Opening(port, port), client.uid)  # the host's port is the same as the program's
         # The port is already listening, so a client that is faster than the worker waits in its queue.
         self._context.control.reply(client, {"ok": True})
 
     def _open(self, entry: ProgramEntry, wanted: Opening, uid: int) -> None:
-        """Bind the host addresses (`places`) for the port, record them, and pass the sockets to the worker."""
+        """Bind the port's host addresses (`places`), record them, and pass the sockets to the worker process."""
         context, entries = self._context, self._context.registry.entries.values()
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
         if not set(wanted.places()).isdisjoint(entry.places):

@@ -44,7 +44,8 @@ class Ownership:
         owners, claimant = table.policy.owners(), table.policy.claimant
         withdrawn: set[Claim] = set()
         for claim in self._registry.wanted_claims() if owners else ():
-            if denial := owners.refusal(claimant("", claim.uid)._replace(name=claim.name, address=claim.vip)):
+            party = claimant("", claim.uid)._replace(name=claim.name, address=claim.vip)  # "" is this host
+            if denial := owners.refusal(party):
                 withdrawn.add(claim)
                 if claim not in self._registry.withdrawn:
                     log.warning("a running program has lost its claim: %s", denial.rule)

@@ -86,7 +86,7 @@ class PolicyUpdates:
         self._not_before = time.monotonic() + _RETRY_DELAY
         self._timer.start(_RETRY_DELAY)  # in case the fork fails
         view = self._view()
-        keep = [entry.diags.queries for entry in view.entries]
+        keep = [entry.diags.queries for entry in view.entries]  # sockets in the programs' network namespaces
         process = self._forks.spawn("appswitch-policy", partial(self._run, view), keep, signal.SIGTERM, self._on_exit)
         self._is_requested, self._adopted, self._running = False, False, process.pidfd
         self._timer.cancel()
@@ -95,10 +95,10 @@ class PolicyUpdates:
         with closing(Table(self._run_dir.table)) as table:
             try:
                 if not self._store(view, table).catch_up(adopted=self._adopted):
-                    raise SystemExit(1)
+                    raise SystemExit(1)  # the policy is not on disk yet, so retry
             except (SwitchError, OSError) as error:
                 log.error("cannot update the policy of this host: %s", error)
-                raise SystemExit(isinstance(error, OSError)) from None  # only an OSError is worth a retry
+                raise SystemExit(isinstance(error, OSError)) from None  # only OSError gets status 1, and so a retry
 
     def _store(self, view: View, table: Table) -> Store:
         label = self._cluster.membership.label if self._cluster.membership else ""

@@ -128,6 +128,7 @@ class Programs:
         if container and request.options.generator != SECCOMP:
             raise Refusal("containers can only use the seccomp generator: leave --generator out")
         with closing(Table(self._run_dir.table)) as table:
+            # A command in a container that has lost its name still gets that identity, so that health checks run.
             if denied := owners.denied_container(table, container, self._registry.attached()):
                 entry = self._registry.claim(request, uid=uid, pid=pid, given=denied)
             else:
@@ -160,7 +161,7 @@ class Programs:
         return uid
 
     def _claim(self, table: Table, request: ProgramRequest, uid: int, pid: int) -> ProgramEntry:
-        """Claim a name and address. Raises Refusal if they conflict with the policy's owners, or with any host."""
+        """Claim a name and address. Raises Refusal if the policy reserves them, or they conflict on any host."""
         try:
             owners.check_request(table, request, uid)
         except OSError as error:
@@ -247,7 +248,7 @@ class Programs:
             self._control.refuse(client, refusal)
 
     def _on_ready(self, client: ControlClient) -> None:
-        self.launched += client.is_launcher
+        self.launched += 1 if client.is_launcher else 0
         self._control.finish(client, {"ok": True})
 
     def on_client_timeout(self, client: ControlClient) -> None:
@@ -306,7 +307,6 @@ class Programs:
                 entry.fds = {}
 
     def _detach(self, entry: ProgramEntry) -> None:
-        """Detach an exited program from the children and from its host ports."""
         self._loop.close_later(published_ports.release(entry, self._registry.entries.values()))
         for child in (self._relay, *self._workers):
             child.forget_program(entry.number)

@@ -37,7 +37,7 @@ class QueryProcesses:
 
     def __init__(self, control: ControlServer, view: Callable[[], View], forks: Forks) -> None:
         self._control, self._view, self._forks = control, view, forks
-        self._running: Counter[int] = Counter()
+        self._running: Counter[int] = Counter()  # by uid
         self._queued: deque[tuple[ControlClient, ControlRequest, Answer]] = deque()
 
     def ask(self, client: ControlClient, request: ControlRequest, answer: Answer) -> None:
@@ -47,7 +47,7 @@ class QueryProcesses:
             self._queued.append((client, request, answer))
             return
         view, fd = replace(self._view(), caller_uid=client.uid), client.sock.fileno()
-        work = partial(_answer, fd, view, request, answer)
+        work = partial(_answer_in_child, fd, view, request, answer)
         on_exit = partial(self._on_answered, client.uid)
         try:
             self._forks.spawn("appswitch-ask", work, [fd, *view.fds], signal.SIGTERM, on_exit)
@@ -65,9 +65,7 @@ class QueryProcesses:
         return uid in privileged or (others < _MAX_OF_OTHER_USERS and running[uid] < _MAX_PER_USER)
 
     def _on_answered(self, uid: int, _: Exit) -> None:
-        self._running[uid] -= 1
-        if not self._running[uid]:
-            del self._running[uid]
+        self._running -= Counter([uid])
         queued, self._queued = self._queued, deque()
         for client, request, answer in queued:
             if client in self._control:
@@ -77,8 +75,7 @@ class QueryProcesses:
                     self._control.refuse(client, str(error))
 
 
-def _answer(fd: int, view: View, request: ControlRequest, answer: Answer) -> None:
-    """Compute the answer and send it. This runs in the forked process."""
+def _answer_in_child(fd: int, view: View, request: ControlRequest, answer: Answer) -> None:
     gc.disable()  # the process exits soon, and collections would rescan a hundred thousand rows
     with socket.socket(fileno=fd) as sock:
         data = _reply(view, request, answer)

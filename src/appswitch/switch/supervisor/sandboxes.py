@@ -75,7 +75,8 @@ class SandboxTracker:
         """Update the sandbox of a program that has attached or exited. Raises OSError."""
         if entry.container is not None:
             self._update(table, entry.container.sandbox)
-            if not entry.container.is_exec and not entry.container.in_pod:  # it may know the names of others' networks
+            if not entry.container.is_exec and not entry.container.in_pod:
+                # Containers that do not know the name of one of their networks may learn it from this one.
                 for id_ in self._ids(lambda other: any(not each.network for each in other.attachments)):
                     self._update(table, id_)
 
@@ -104,7 +105,9 @@ class SandboxTracker:
 
     def _pod(self, container: Container) -> PodFacts | None:
         pod = self._pods.get(container.owner.removeprefix(POD)) if container.in_pod else None
-        return None if pod is None or (pod.uid and container.pod_uid not in ("", pod.uid)) else pod
+        if pod is not None and pod.uid and container.pod_uid not in ("", pod.uid):
+            return None  # the report is about another pod with the same name
+        return pod
 
     def _containers(self) -> list[tuple[ProgramEntry, Container]]:
         return [(entry, entry.container) for entry in self._context.registry.attached() if entry.container]
@@ -190,6 +193,7 @@ class SandboxTracker:
 
 
 def _update_device(entry: ProgramEntry, before: Container, now: Container, gateway: str) -> None:
+    """Copy the engine's addresses, and its default gateway, to the program's own network device."""
     old, new = ([(each.address, each.prefix) for each in which.attachments] for which in (before, now))
     if old == new and not now.engine_first:
         return
@@ -207,7 +211,7 @@ def _update_device(entry: ProgramEntry, before: Container, now: Container, gatew
 
 def _record(id_: int, members: list[ProgramEntry]) -> Sandbox:
     containers = {entry.number: entry.container for entry in members if entry.container is not None}
-    mains = [number for number, container in containers.items() if not container.is_exec]
+    non_execs = [number for number, container in containers.items() if not container.is_exec]
     identity, first = members[0].identity, containers[members[0].number]
     isolated = any(container.access == ISOLATED for container in containers.values())
     return Sandbox(
@@ -216,8 +220,8 @@ def _record(id_: int, members: list[ProgramEntry]) -> Sandbox:
         identity.vip,
         identity.tags,
         tuple(each._replace(isolated=each.isolated or isolated) for each in first.attachments),
-        tuple(mains),
-        tuple(sorted({containers[number].alias for number in mains} - {""})),
+        tuple(non_execs),
+        tuple(sorted({containers[number].alias for number in non_execs} - {""})),
         first.private,
         first.plain,
         first.in_pod,

@@ -34,7 +34,7 @@ class Shutdown:
         self.in_progress = False
         #: True if another version is taking over.
         self.is_upgrade = False
-        self._keeper_synced = True
+        self._keeper_synced = True  # False until the keeper has read that an upgrade is in progress
         self._kill_timer = Timer(context.loop, self._kill_remaining)
         #: These clients learn from the end of their connection that the switch has stopped.
         self._waiting: list[ControlClient] = []

@@ -53,13 +53,14 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
                 busy = {entry.number for entry in entries}  # no connections are awaited, so skip the scan
             else:
                 busy = _busy(view, table) if now >= earliest else {row.program for row in table.services()}
-            scan = cache(program_processes.scan)
+            scan = cache(program_processes.scan)  # read /proc at most once in each poll
             for entry in entries:
                 idle = entry.number not in busy and entry.number not in busy_before
                 if not (mark := pending(table, entry)):
                     continue
-                expired = now >= (mark.until or 0)
+                expired = now >= (mark.until or 0)  # None: connections are no longer awaited
                 if expired or (idle and entry.number not in reachable):
+                    # Without `mark.signal`, the caller terminates the program itself.
                     new_mark = _signal(entry, mark, scan(), now) if mark.signal else Mark(STOPPING)
                 elif idle:  # but a real port still accepts: only make it refuse
                     new_mark = mark
@@ -78,14 +79,16 @@ def run(view: View, entries: list[ProgramEntry]) -> None:
 
 
 def _with_real_port(table: Table) -> list[Service]:
-    return [row for row in table.services(proto=TCP) if row.epoch]  # `epoch` is set when the port is opened
+    """Return the listeners that have a real port. `real` is its (address, port), and `epoch` is set when it opens."""
+    return [row for row in table.services(proto=TCP) if row.epoch]
 
 
 def _reachable(table: Table) -> set[int]:
     """Return the programs that have a real port which is still accepting (RealPorts.set_refusing)."""
     with sock_diag.open_socket() as netlink:
         listening = sock_diag.tcp_ports_listening(netlink)
-    return {row.program for row in _with_real_port(table) if not row.own_only and row.real[1] in listening}
+    accepting = (row for row in _with_real_port(table) if row.real[1] in listening)
+    return {row.program for row in accepting if not row.own_only}  # `own_only`: loopback, or without an identity
 
 
 def _busy(view: View, table: Table) -> set[int]:

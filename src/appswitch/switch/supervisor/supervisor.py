@@ -149,7 +149,8 @@ class Supervisor:
 
     def open(self) -> None:
         """Start a new switch, or take over from the previous supervisor. Raises SwitchError if it cannot start."""
-        run_dir, is_takeover = self._context.run_dir, "control" in self._keeper.stored
+        run_dir = self._context.run_dir
+        is_takeover = "control" in self._keeper.stored  # the control socket is stored once the switch is up
         os.umask(0o077)
         os.chdir(run_dir.path)
         try:
@@ -304,7 +305,7 @@ class Supervisor:
         """Return whether to restart the child."""
         roles = self._roles
         self._watchdog.forget(child)
-        if child in (*roles.workers, roles.relay, roles.gateway, roles.compiler):
+        if child is not roles.router:
             self._cluster.on_child_exit(child)
         if self._shutdown.in_progress:
             return False
@@ -312,7 +313,9 @@ class Supervisor:
             return self._programs.pool.is_needed(child)
         if child is roles.compiler:
             return self._programs.kernel.on_compiler_exit()
-        return child is not roles.router or self._cluster.on_router_exit()
+        if child is roles.router:
+            return self._cluster.on_router_exit()
+        return True
 
     def _add_worker(self) -> None:
         """Add a worker and notify the others, because programs pass sockets to each other."""

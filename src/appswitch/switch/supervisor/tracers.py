@@ -25,7 +25,7 @@ from appswitch.trap.tracer import process
 log = logging.getLogger("appswitch.supervisor")
 
 NAME = "appswitch-trace"
-_SEIZED = b"+"
+_SEIZED = b"+"  # a tracer's report that it has attached (PTRACE_SEIZE); any other report is an error message
 _MAX_REMEMBERED = 16
 
 
@@ -105,7 +105,7 @@ def _refusal(reason: str) -> str:
 
 
 def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
-    """Run a tracer. This is the body of the forked process."""
+    """Run a tracer. `link` leads to the worker, `report` is a pipe for the start's outcome, and `done` the eventfd."""
     own_arguments.replace(f"{NAME} {pid}")
     os.chdir("/")
     with open(os.devnull, "r+b") as devnull:  # a reader of the output of `up --foreground` must get EOF

@@ -1,4 +1,7 @@
-"""Holds the descriptors that each worker stores for its replacement, such as its programs' listeners."""
+"""Holds the descriptors that each worker stores for its replacement, such as its programs' listeners.
+
+A worker is a process that answers programs' system calls. `worker` is its index, and `number` identifies a program.
+"""
 
 from __future__ import annotations
 
@@ -47,10 +50,9 @@ class WorkerFds:
         for _, fds in self._take(worker, number).values():
             self._loop.close_later(fds)
 
-    def move(self, number: int, worker: int, to: int) -> None:
-        """Move a program's items to another worker."""
+    def move(self, number: int, worker: int, to_worker: int) -> None:
         for key, (_, fds) in self._take(worker, number).items():
-            self._put(to, key, number, fds)
+            self._put(to_worker, key, number, fds)
 
     def send_to(self, worker: int, child: Child, only: int | None = None) -> None:
         """Send a new worker its predecessor's items: all of them, or `only` those of one program."""

@@ -30,7 +30,7 @@ class WorkerLoad:
 
     def __init__(self, counters_path: str) -> None:
         self._counters_path = counters_path
-        self.samples: deque[tuple[float, int]] = deque()
+        self.samples: deque[tuple[float, int]] = deque()  # (time, calls so far)
 
     def sample(self) -> float:
         """Take a sample, and return the calls per second since the oldest sample in the window."""
@@ -53,6 +53,7 @@ class WorkerPool:
         self._registry, self._children, self._workers = context.registry, context.children, context.roles.workers
         self._listeners = f"{context.run_dir}/l"
         self._permanent = settings.permanent_workers
+        #: One for each shared worker. Dedicated workers, which serve programs that have stalled one, come after these.
         self._loads = [WorkerLoad(context.roles.worker_settings(index).counters) for index in range(settings.workers)]
 
     def is_needed(self, child: Child) -> bool:
