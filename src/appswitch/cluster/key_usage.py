@@ -13,8 +13,8 @@ from collections.abc import Mapping
 LIMIT = 1 << 32
 #: The count at which the key is rotated. It is early, because versions that do not count have used the key too.
 RENEWAL = LIMIT // 2
-#: A count is broadcast when it has grown by the first value. It is saved ahead by the second, in packets per host.
-_BROADCAST_STEP, _SAVE_AHEAD = LIMIT // 256, 4096
+_BROADCAST_STEP = LIMIT // 256  # a count is broadcast again when it has grown by this much
+_SAVE_AHEAD = 4096  # packets per host that are added to a saved count, so that it need not be saved often
 
 
 class KeyUsage:

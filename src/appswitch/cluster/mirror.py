@@ -74,8 +74,8 @@ class Mirror:
         #: The keys of rows that did not fit into the table, by host.
         self._unwritten: dict[str, set[bytes]] = {}
         self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}  # cached, with the rows' version
-        self._only_kinds: Container[str] | None = None  # set by `restrict`
-        self._check = ownership.RowCheck(table.policy.owners(), table.policy.claimant)
+        self._only_kinds: Container[str] | None = None  # the record kinds that `restrict` allows, if it is in force
+        self._row_check = ownership.RowCheck(table.policy.owners(), table.policy.claimant)
 
     def restrict(self, kinds: Container[str]) -> None:
         """Exchange nothing that a connection needs: no services or relay addresses, and only these kinds of records."""
@@ -88,7 +88,6 @@ class Mirror:
             self._pending[host].update(self.replica.rows(host))
 
     def _is_exchanged(self, key: bytes) -> bool:
-        """Return whether a row is exchanged under the current restriction."""
         if self._only_kinds is None:
             return True
         name = rows.record_name(key)
@@ -119,7 +118,8 @@ class Mirror:
                 value = rows.service_value(row) if row is not None and rows.is_published(row) else None
                 changes[rows.key_from_table(key)] = value
             elif key == poke.RECORDS:
-                changes |= dict.fromkeys(filter(rows.record_name, self.replica.rows(self.me))) | self._records("")
+                old_records = filter(rows.record_name, self.replica.rows(self.me))
+                changes |= dict.fromkeys(old_records) | self._records("")  # None deletes those that are gone
             elif len(key) == _VIP_SIZE:
                 claims = _published_claims(self._table.own_claims(key))
                 changes[rows.claims_key(key)] = rows.claims_value(claims) if claims else None
@@ -228,9 +228,9 @@ class Mirror:
 
     def follow_owners(self) -> bool:
         """Queue the rows whose verdict a change of the owners may alter. Returns whether there is anything to write."""
-        before, after = self._check.owners, self._table.policy.owners()
+        before, after = self._row_check.owners, self._table.policy.owners()
         if after is not before:
-            self._check = ownership.RowCheck(after, self._table.policy.claimant)
+            self._row_check = ownership.RowCheck(after, self._table.policy.claimant)
             for host in self.replica.versions().keys() - {self.me}:
                 self._queue(host, ownership.affected(self.replica.rows(host), before, after))
         return bool(self._pending)
@@ -247,12 +247,6 @@ class Mirror:
     def _check_address(self, host: str, address: str) -> None:
         if not self._may_advertise(host, address):
             raise rows.MalformedRow(f"{address} is not its address in the tunnel")
-
-    def _is_owned(self, host: str, refusal: str | None) -> bool:
-        """Return whether the owners accept a row, and log the refusal if they do not."""
-        if refusal is not None:
-            log.warning("ignoring a row of host %s: %r", host, refusal)
-        return refusal is None
 
     def write(self) -> bool:
         """Write one batch of other hosts' rows. Return whether more are queued."""
@@ -307,12 +301,12 @@ class Mirror:
             if value is not None:
                 row = rows.service(host, key, value)
                 self._check_address(host, row.real[0])
-                services[table_key] = row if self._is_owned(host, self._check.service(row)) else None
+                services[table_key] = row if _is_accepted(host, self._row_check.service(row)) else None
         elif (vip := rows.vip_of_claims(key)) is not None:
             claims[vip] = []
             if value is not None:
                 parsed = rows.claims(host, key, value)
-                claims[vip] = [claim for claim in parsed if self._is_owned(host, self._check.claim(claim))]
+                claims[vip] = [claim for claim in parsed if _is_accepted(host, self._row_check.claim(claim))]
         elif key == rows.INFO:
             if value is not None:
                 self.programs[host] = rows.programs(value)
@@ -336,11 +330,11 @@ class Mirror:
             if value is not None and name[0] == gateways.GATEWAY:
                 for address in gateways.real_addresses(rows.decode(value)):
                     self._check_address(host, address)
-            if value is not None and self._is_owned(host, self._check.record(host, name[0], rows.decode(value))):
+            if value is not None and _is_accepted(host, self._row_check.record(host, name[0], rows.decode(value))):
                 checked = value
         finally:
             has_changed = self._table.records.apply(host, {name: checked})
-            if has_changed and name[0] == USERS and self._check.owners:
+            if has_changed and name[0] == USERS and self._row_check.owners:
                 self._queue(host, ownership.subject_to_owners(self.replica.rows(host)))
 
     def _warn_of_lost_claims(self, vip: bytes) -> None:
@@ -360,6 +354,13 @@ class Mirror:
                         holder.uid,
                         holder.host,
                     )
+
+
+def _is_accepted(host: str, refusal: str | None) -> bool:
+    """Return whether the owners accept a row, and log the refusal if they do not."""
+    if refusal is not None:
+        log.warning("ignoring a row of host %s: %r", host, refusal)
+    return refusal is None
 
 
 def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:

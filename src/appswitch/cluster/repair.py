@@ -60,7 +60,6 @@ class Repair:
         return min(self._compare_at, self._fetch_at)
 
     def tick(self, now: float) -> list[RepairRequest]:
-        """Return the requests to send now."""
         requests: list[RepairRequest] = []
         if now >= self._compare_at:
             self._compare_at = math.inf

@@ -33,7 +33,7 @@ MAX_FETCH_SIZE = 8 << 20
 SIGNATURE = b"!"
 #: How far an epoch's start count may exceed `Replica.starts` for this host to still supersede it.
 _UNCOUNTED_STARTS = 1 << 20
-_RANDOM_BITS = 32
+_RANDOM_BITS = 32  # an epoch is the count of starts, followed by this many random bits
 _RANDOM_MASK = (1 << _RANDOM_BITS) - 1
 
 Changes = Mapping[bytes, bytes | None]
@@ -73,7 +73,7 @@ class _HostState:
     epoch arrives, because the host may have restarted without knowing its previous epoch.
     """
 
-    epoch: int = 0
+    epoch: int = 0  # 0 until its rows have been received
     seq: int = 0
     rows: Rows = field(default_factory=dict)
     size: int = 0
@@ -100,7 +100,7 @@ class Replica:
         self._me = me
         self._states: dict[str, _HostState] = {me: _HostState(epoch, alive=True, announced=(epoch, 0))}
         self._behind: dict[str, None] = {}  # an ordered set; cached because it is read after each message
-        self._waiting = 0
+        self._waiting = 0  # the buffered early changes of all hosts
         self._rows = self._bytes = 0  # totals of all hosts
         #: In a secure cluster, this must be set before the first change.
         self.signatures: Signatures | None = None
@@ -152,13 +152,12 @@ class Replica:
             self._apply(state, part)
             state.seq += 1
             self._sign(state)
-            effects.broadcasts.append(self._encode_change(part) if _size(part) <= MAX_CHANGE_SIZE else self.head())
+            if _encoded_size(part) <= MAX_CHANGE_SIZE:
+                effects.broadcasts.append(pack([CHANGE, self._me, *state.version, _with_signature(part, state)]))
+            else:
+                effects.broadcasts.append(self.head())
         state.announced = state.version
         return effects
-
-    def _encode_change(self, part: Iterable[tuple[bytes, bytes | None]]) -> bytes:
-        state = self._states[self._me]
-        return pack([CHANGE, self._me, state.epoch, state.seq, _with_signature(part, state)])
 
     def _sign(self, state: _HostState) -> None:
         if self.signatures is not None:
@@ -183,7 +182,7 @@ class Replica:
         """Handle a broadcast. Raises MalformedUpdate if it is invalid."""
         kind, host, epoch, seq, part = wire.read_message(payload)
         added = {key: value for key, value in part if value is not None}
-        self._check_capacity(len(added), _bytes(added))
+        self._check_capacity(len(added), _total_bytes(added))
         effects = Effects()
         state = self._state(host)
         if host == self._me:
@@ -269,7 +268,7 @@ class Replica:
         ]
         self._check_capacity(
             sum(len(rows) - len(state.rows) for state, rows in replaced),
-            sum(_bytes(rows) - state.size for state, rows in replaced),
+            sum(_total_bytes(rows) - state.size for state, rows in replaced),
         )
         for host, epoch, seq, rows in received:
             state = self._state(host)
@@ -315,8 +314,6 @@ class Replica:
             self._rows -= len(state.rows)
             self._bytes -= state.size
             self._behind.pop(host, None)
-
-    # Internals
 
     def _state(self, host: str) -> _HostState:
         state = self._states.get(host)
@@ -370,12 +367,12 @@ class Replica:
             self._waiting -= len(state.waiting)
             state.waiting.clear()
         self._rows += len(rows) - len(state.rows)
-        self._bytes += (size := _bytes(rows)) - state.size
+        self._bytes += (size := _total_bytes(rows)) - state.size
         state.epoch, state.seq, state.rows, state.size = *version, rows, size
         self._catch_up(host, state, effects)
 
     def _advance(self, host: str, state: _HostState, part: Part, signature: bytes, effects: Effects) -> None:
-        part = [item for item in part if item[0] != SIGNATURE]
+        part = [(key, value) for key, value in part if key != SIGNATURE]
         self._apply(state, part)
         state.seq, state.signature = state.seq + 1, signature
         if state.alive:
@@ -402,7 +399,7 @@ def _with_signature(items: Iterable[tuple[bytes, bytes | None]], state: _HostSta
     return [*pairs, [SIGNATURE, state.signature]] if state.signature else pairs
 
 
-def _bytes(rows: Rows) -> int:
+def _total_bytes(rows: Rows) -> int:
     return sum(map(len, rows)) + sum(map(len, rows.values()))
 
 
@@ -411,7 +408,7 @@ def _split(items: Part) -> Iterable[Part]:
     part: Part = []
     size = 0
     for item in items:
-        item_size = _size([item])
+        item_size = _encoded_size([item])
         if part and size + item_size > MAX_CHANGE_SIZE:
             yield part
             part, size = [], 0
@@ -421,6 +418,6 @@ def _split(items: Part) -> Iterable[Part]:
         yield part
 
 
-def _size(part: Iterable[tuple[bytes, bytes | None]]) -> int:
+def _encoded_size(part: Iterable[tuple[bytes, bytes | None]]) -> int:
     """Estimate the encoded size of changes, allowing 8 bytes of framing for each."""
     return sum(len(key) + len(value or b"") + 8 for key, value in part)

@@ -92,8 +92,6 @@ class Ring:
         """The name of the newest key that was added after the primary, if any."""
         return next((name for name in self.names if self.known[name].stamp > self.known[self.primary].stamp), None)
 
-    # Changes
-
     def add(self, secret: bytes) -> Ring:
         """Return the ring with this key added. Raises KeyRefused if there are too many."""
         if self.has(name_of(secret)):
@@ -136,8 +134,6 @@ class Ring:
 
     def _with(self, name: str, key: RingEntry) -> Ring:
         return Ring(_bounded({**self.known, name: key}, self.primary), self.primary, self.stamp)
-
-    # Serialization
 
     def document(self) -> dict[str, Any]:
         """Serialize as {"keys": [[name, stamp, hex secret | null], ...], "primary": [name, stamp]}."""

@@ -1,11 +1,11 @@
 """Encodes what a host replicates to the others as the keys and values of replica.py, and validates what they send.
 
     s + virtual IP, protocol, port, instance    a service: the fields of its row that other hosts need
-    c + virtual IP                              who claims that address: [[name, user, derived, open, stamp], ...]
+    c + virtual IP                              the programs' claims to it: [[name, uid, derived, open, stamp], ...]
     i                                           the host: {"programs": count, "relay": [address, port, incarnation]}
     k                                           the host's copy of the cluster's keys (ring.py)
     w                                           [a key's name, the packets that it has encrypted] (key_usage.py)
-    r + kind, "/", key                          a record (`table.records`)
+    r + kind, "/", key                          a record: any other small replicated value (table/records.py)
 
 An *incarnation* or *epoch* is a random id of one run of the UDP relay, or of a listener's host port. Later versions may
 append to lists, so anything after the known fields is ignored.

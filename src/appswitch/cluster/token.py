@@ -112,10 +112,10 @@ def decode(text: str) -> Token:
 
 
 def _read(data: bytes) -> Token:
-    size = {bits: size for size, bits in _SIZE_BITS.items()}.get(data[0] & 0xC0, 0)
-    end = 1 + (data[0] & 0x3F)
-    label, secret = data[1:end].decode("ascii"), data[end : end + size]
-    count, offset = data[end + size], end + size + 1
+    size_bits, label_end = data[0] & 0xC0, 1 + (data[0] & 0x3F)
+    secret_end = label_end + {bits: size for size, bits in _SIZE_BITS.items()}.get(size_bits, 0)
+    label, secret = data[1:label_end].decode("ascii"), data[label_end:secret_end]
+    count, offset = data[secret_end], secret_end + 1
     addresses = []
     for _ in range(count):
         address_size = {4: 4, 6: 16}.get(data[offset], 0)

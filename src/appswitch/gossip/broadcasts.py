@@ -38,7 +38,6 @@ class Broadcasts:
         return len(self._by_number)
 
     def holds(self, about: str) -> bool:
-        """Return whether a broadcast with this subject is still queued."""
         return about in self._number_by_subject
 
     def add(self, message: bytes, about: str | None = None) -> int:
@@ -83,6 +82,7 @@ class Broadcasts:
         tier = 0  # the number of transmissions of the messages that are being considered
         while len(taken) < max_messages:
             room = space - overhead
+            # Find the largest message of this tier that fits, or else the first message of a later tier.
             index = bisect.bisect_left(self._order, (tier, -room, -self._number - 1))
             if room <= 0 or index == len(self._order):
                 break
@@ -110,6 +110,7 @@ class Broadcasts:
         self._drop(number)
 
     def _drop(self, number: int) -> None:
+        """Delete a broadcast that is no longer in `_order`."""
         broadcast = self._by_number.pop(number)
         self.octets -= len(broadcast.message)
         if broadcast.about is not None:

@@ -33,7 +33,7 @@ _NEVER = float("inf")
 
 
 def push_pull_scale(members: int) -> int:
-    """Return the factor by which the push/pull interval grows in a large cluster (memberlist: above 32 members)."""
+    """Return the factor by which the interval of full state exchanges grows above 32 members, as in memberlist."""
     return 1 if members <= 32 else math.ceil(math.log2(members) - 5) + 1
 
 
@@ -67,7 +67,6 @@ class Core:
         sync = None
         if versioned_state is not None:
             sync = Sync(self._roster, self._outbox, versioned_state, rng, settings.limits)
-        #: The exchanges over TCP.
         self.streams = TcpExchanges(
             settings, self._roster, self._outbox, self._prober, sync, rng, count, local_state, self._is_addressed_to_us
         )
@@ -117,7 +116,6 @@ class Core:
         return min(next_send, self._roster.due(), self._prober.due(), self._next_push_pull, self._next_reconnect)
 
     def tick(self, now: float) -> list[Effect]:
-        """Run all timers that are due."""
         self._roster.tick(now)
         if not self._roster.leaving:
             self._prober.tick(now)
@@ -131,13 +129,13 @@ class Core:
         try:
             messages = self._envelope.unwrap(datagram)
         except Rejected as refused:
-            self.streams.refuse(refused)
+            self.streams.count_rejected(refused)
             return []
         for message in messages:
             try:
                 self._handle(wire.decode(message), source, now)
             except Rejected as refused:
-                self.streams.refuse(refused)
+                self.streams.count_rejected(refused)
         return self._finish(now)
 
     def _handle(self, message: Message, source: Address, now: float) -> None:
@@ -178,7 +176,7 @@ class Core:
         try:
             answer = self.streams.answer(message, now, cipher)
         except Rejected as refused:
-            self.streams.refuse(refused)
+            self.streams.count_rejected(refused)
             raise
         return answer, self._finish(now)
 
@@ -187,7 +185,7 @@ class Core:
         try:
             self.streams.done(stream_id, message, now)
         except Rejected as refused:
-            self.streams.refuse(refused)
+            self.streams.count_rejected(refused)
             raise
         return self._finish(now)
 
@@ -203,8 +201,8 @@ class Core:
         the payload exceeds `payload_limit`.
         """
         self._check_payload(payload)
-        dropped = self._outbox.broadcasts.add(wire.encode(UserData(payload)), about and "user " + about)
-        if dropped:
+        subject = about and "user " + about  # the prefix keeps it apart from the subjects "member NAME"
+        if dropped := self._outbox.broadcasts.add(wire.encode(UserData(payload)), subject):
             self._count("gossip_full", dropped)
         self._wide_burst = self._wide_burst or not relay
         self._roster.urgent = True
@@ -249,7 +247,6 @@ class Core:
         return self._finish(now)
 
     def set_keys(self, keys: Sequence[bytes]) -> None:
-        """Replace the encryption keys; see `SealingKeys.replace`."""
         assert self._keys is not None, "encryption cannot be enabled at run time"
         self._keys.replace(keys)
 
@@ -297,10 +294,8 @@ class Core:
 
     def _gossip(self, now: float) -> None:
         def is_recipient(record: MemberRecord) -> bool:
-            dead_for = now - record.since
-            return record.reachable or (
-                record.state == MemberState.DEAD and dead_for < self._timings.gossip_to_the_dead
-            )
+            died_recently = record.state == MemberState.DEAD and now - record.since < self._timings.gossip_to_the_dead
+            return record.reachable or died_recently
 
         targets = self._roster.pick(self._timings.gossip_nodes, is_recipient)
         if not targets:

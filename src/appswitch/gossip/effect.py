@@ -1,4 +1,4 @@
-"""The effects that the gossip core returns, for node.py to carry out in order. The "delegate" is the application."""
+"""What the gossip's logic (core.py) asks node.py to do, in order: send data, or notify the application ("delegate")."""
 
 from __future__ import annotations
 
@@ -11,8 +11,6 @@ from appswitch.gossip.settings import Address
 
 @dataclass(frozen=True, slots=True)
 class SendDatagram:
-    """Send a UDP datagram."""
-
     data: bytes
     to: Address
 
@@ -29,16 +27,12 @@ class Stream:
 
 @dataclass(frozen=True, slots=True)
 class MemberChanged:
-    """Notify the delegate of a membership event."""
-
     member: Member
     event: MemberEvent
 
 
 @dataclass(frozen=True, slots=True)
 class UserMessage:
-    """Deliver a user message to the delegate."""
-
     payload: bytes
 
 

@@ -44,7 +44,6 @@ class Suspicion:
             return False
         self._sources.add(source)
         fraction = math.log(len(self._sources)) / math.log(self._needed + 1)
-        self.deadline = self._started_at + max(
-            self._min_timeout, self._max_timeout - fraction * (self._max_timeout - self._min_timeout)
-        )
+        timeout = self._max_timeout - fraction * (self._max_timeout - self._min_timeout)
+        self.deadline = self._started_at + max(self._min_timeout, timeout)
         return True

@@ -11,7 +11,7 @@ _MAX_CODE_BITS = 12
 def expand(data: bytes, limit: int) -> bytes:
     """Return the decompressed data. Raises Rejected if it is malformed, or as soon as it exceeds `limit` bytes."""
     table: list[bytes] = []
-    literals = [bytes([octet]) for octet in range(256)] + [b"", b""]
+    literals = [bytes([octet]) for octet in range(256)] + [b"", b""]  # the last two fill the codes _CLEAR and _END
     out: list[bytes] = []
     size = 0
     width, bits, bit_count = 9, 0, 0

@@ -25,8 +25,6 @@ class MemberState(enum.IntEnum):
 
 
 class MemberEvent(enum.Enum):
-    """A membership change that is reported to the application."""
-
     JOINED = "joined"
     LEFT = "left"
     FAILED = "failed"
@@ -66,7 +64,7 @@ def unpack_address(raw: bytes) -> str:
 
 @dataclass(slots=True)
 class MemberRecord:
-    """The core's mutable entry for a member. `versions` are the protocol versions that it supports."""
+    """The protocol's mutable entry for a member. `versions` are the protocol versions that it supports."""
 
     name: str
     raw_address: bytes  # exactly as the member sent it, because peers compare the bytes

@@ -65,8 +65,7 @@ class Roster:
     def tick(self, now: float) -> None:
         """Declare dead the suspects whose deadline has passed."""
         for name in [name for name, suspicion in self.suspicions.items() if suspicion.deadline <= now]:
-            record = self.records[name]
-            self.dead(Dead(record.incarnation, name, self.local.name), now)
+            self.dead(Dead(self.records[name].incarnation, name, self.local.name), now)
 
     def pick(self, limit: int, predicate: Callable[[MemberRecord], bool]) -> list[MemberRecord]:
         """Return up to `limit` random other members, at a cost that does not grow with the cluster."""
@@ -76,7 +75,8 @@ class Roster:
             candidates = [record for record in self.order if predicate(record)]
             return self._rng.sample(candidates, min(limit, len(candidates)))
         chosen: dict[str, MemberRecord] = {}
-        for _ in range(3 * len(self.order) if len(self.order) < 64 else 8 * limit):
+        max_draws = 3 * len(self.order) if len(self.order) < 64 else 8 * limit  # so fewer than `limit` may be found
+        for _ in range(max_draws):
             record = self._rng.choice(self.order)
             if record.name not in chosen and predicate(record):
                 chosen[record.name] = record
@@ -189,13 +189,11 @@ class Roster:
 
     def push_pull(self, user: bytes, join: bool) -> PushPull:
         """Return a push/pull message with the full member list and the application's state, `user`."""
-        return PushPull(self._entries(self.records.values()), user, join)
+        return PushPull(self.entries(self.records), user, join)
 
     def entries(self, names: Iterable[str]) -> tuple[MemberEntry, ...]:
         """Return the entries of the named members, skipping unknown names."""
-        return self._entries(record for name in names if (record := self.records.get(name)) is not None)
-
-    def _entries(self, records: Iterable[MemberRecord]) -> tuple[MemberEntry, ...]:
+        records = (self.records[name] for name in names if name in self.records)
         return tuple(MemberEntry(self.describe(record), record.state) for record in records)
 
     def check_versions(self, members: Iterable[MemberEntry]) -> None:
@@ -280,8 +278,7 @@ class Roster:
         self._broadcast(self.local.name, wire.encode(self.describe(self.local)), urgent=True)
 
     def _broadcast(self, name: str, message: bytes, urgent: bool = False) -> None:
-        dropped = self._outbox.broadcasts.add(message, "member " + name)
-        if dropped:
+        if dropped := self._outbox.broadcasts.add(message, "member " + name):
             self._count("gossip_full", dropped)
         self.urgent = self.urgent or urgent
 

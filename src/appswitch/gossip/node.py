@@ -76,7 +76,8 @@ class Node:
         """Bind the sockets and start. Raises OSError if binding fails, and ValueError if the settings are invalid."""
         self._loop = asyncio.get_running_loop()
         settings = self._settings
-        bound = self._bind(settings.bind)
+        self._datagrams, self._listener = open_pair(settings.bind)
+        bound: Address = self._datagrams.getsockname()[:2]
         advertise = settings.advertise or bound
         try:
             check_reachable(advertise[0])
@@ -93,7 +94,7 @@ class Node:
             self._unbind()
             raise
         core, limits = self._core, settings.limits
-        self._connections = Connections(core.streams.reader, core.streams.refuse, limits.streams_total)
+        self._connections = Connections(core.streams.reader, core.streams.count_rejected, limits.streams_total)
         self.queries = Queries(self._connections, core.streams.seal)
         self._listen()
         self._schedule_tick()
@@ -111,7 +112,7 @@ class Node:
         return self._core.departed()
 
     async def join(self, seeds: list[Address]) -> int:
-        """Exchange full states with each seed, and return how many answered (0 if none was reachable).
+        """Exchange full states with each seed (a member's address). Return how many answered, 0 if none was reachable.
 
         Raises GossipRefused if a seed rejected us and none accepted us, or if another member has our name.
         """
@@ -134,8 +135,6 @@ class Node:
             match result:
                 case None:
                     answered += 1
-                case GossipRefused():
-                    raise result
                 case StreamClosed() | Rejected(reason="wrong_key" | "unsealed" | "foreign_cluster" | "malformed"):
                     reasons.append(GossipRefused(f"{host}:{port} {_NOT_A_MEMBER}"))
                 case Rejected(reason="full"):
@@ -144,7 +143,7 @@ class Node:
                     reasons.append(GossipRefused(f"{host}:{port}: {result}"))
                 case OSError() | TimeoutError():
                     log.info("join: %s:%d: %s", host, port, result or "timed out")
-                case _:
+                case _:  # NameTaken, or an unexpected error
                     raise result
         if reasons and not answered:
             raise reasons[0]
@@ -195,7 +194,7 @@ class Node:
         if not ipaddress.ip_address(bind).is_unspecified:
             port = self._datagrams.getsockname()[1]
             self._unbind()
-            self._bind((address, port), freebind=True)
+            self._datagrams, self._listener = open_pair((address, port), freebind=True)
             self._listen()
         self._apply(self._core.set_address((address, self.local.port), self._loop.time()))
 
@@ -227,11 +226,6 @@ class Node:
         return self._core.sealed
 
     # Sockets
-
-    def _bind(self, address: Address, *, freebind: bool = False) -> Address:
-        self._datagrams, self._listener = open_pair(address, freebind=freebind)
-        bound: Address = self._datagrams.getsockname()[:2]
-        return bound
 
     def _listen(self) -> None:
         self._loop.add_reader(self._datagrams, self._receive)

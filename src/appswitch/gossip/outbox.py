@@ -43,7 +43,7 @@ class Outbox:
         self.post_together(messages, to, versions)
 
     def post_together(self, messages: list[bytes], to: Address, versions: bytes = b"") -> None:
-        """Send these messages in one datagram."""
+        """Send exactly these messages in one datagram, without any broadcasts."""
         crc = len(versions) > 1 and versions[1] >= 5  # the receiver's highest protocol version; 5 added checksums
         self.effects.append(SendDatagram(self.envelope.wrap(make_compound(messages), crc=crc), to))
 

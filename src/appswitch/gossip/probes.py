@@ -57,8 +57,6 @@ class _Relay:
 
 
 class Prober:
-    """Runs this member's probes, one at a time, and the indirect probes that others request."""
-
     def __init__(
         self,
         settings: NodeSettings,
@@ -196,7 +194,7 @@ class Prober:
 
     def _next_target(self, now: float) -> MemberRecord | None:
         """Return the next target of a shuffled round over all members. This bounds the time to detect any failure."""
-        for _ in range(2):
+        for _ in range(2):  # the rest of this round, then a new one
             order = self._roster.order
             while self._index < len(order):
                 record = order[self._index]

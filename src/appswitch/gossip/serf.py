@@ -51,8 +51,6 @@ class Broadcast:
 
 @dataclass(frozen=True, slots=True)
 class Respond:
-    """Send this payload to the member at this address."""
-
     to: Address
     payload: bytes
 
@@ -108,7 +106,6 @@ class SerfProtocol:
         return self._refute_leave() if self._name.encode() in left else []
 
     def on_message(self, payload: bytes, now: float) -> list[Action]:
-        """Handle a user message of the gossip, and return what to do."""
         kind = payload[0] if payload else None
         if kind == RELAY:  # without encryption, anybody could make us send anything to any address
             return [_parse_relay(payload[1:])] if self.keys else []

@@ -10,8 +10,6 @@ Address = tuple[str, int]  # numeric IP address, port
 
 @dataclass(frozen=True, slots=True)
 class Timings:
-    """The intervals, timeouts and fan-outs of the protocol."""
-
     #: The time between probes. Each probes one member, in a shuffled round over all of them.
     probe_interval: float = 1.0
     #: The time without an ack until indirect probes and TCP are tried (memberlist: 0.5). It should exceed the 99th
@@ -105,8 +103,6 @@ class GossipLimits:
 
 @dataclass(frozen=True, slots=True)
 class NodeSettings:
-    """The configuration of one member."""
-
     #: The member's name: unique in the cluster, stable across restarts, and at most 255 bytes.
     name: str
     #: The local address of the UDP and TCP sockets. Port 0 selects one that is free for both.

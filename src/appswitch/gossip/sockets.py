@@ -45,15 +45,13 @@ class Connections:
     async def request(self, stream: Stream) -> Message:
         """Send the stream's request and return the response. Raises one of `STREAM_ERRORS` on failure."""
         async with asyncio.timeout_at(stream.deadline):
-            connection = await connect(stream.to)
-            try:
-                await asyncio.get_running_loop().sock_sendall(connection, stream.data)
-                message, _ = await self.read(connection)
-                return message
-            except ConnectionError:
-                raise StreamClosed from None  # the peer was reachable, but rejected us
-            finally:
-                connection.close()
+            with await connect(stream.to) as connection:
+                try:
+                    await asyncio.get_running_loop().sock_sendall(connection, stream.data)
+                    message, _ = await self.read(connection)
+                    return message
+                except ConnectionError:
+                    raise StreamClosed from None  # the peer was reachable, but rejected us
 
     async def read(self, connection: socket.socket) -> tuple[Message, AESGCM | None]:
         """Read one message, and return it with the key that decrypted it. Raises one of `STREAM_ERRORS`."""

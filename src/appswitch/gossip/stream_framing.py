@@ -130,8 +130,8 @@ class _BodyParser:
             length = (yield from self._map()).number(b"Len", self._limit)
             return (SyncData if kind == Kind.EXCHANGE else QueryStep)((yield from self._octets(length)))
         if kind == Kind.COMPRESS and not self._compressed:
-            fields = yield from self._map()
-            return _parse_complete(envelope.expand_fields(fields, self._limit), self._limit, self._max_members, True)
+            expanded = envelope.expand_fields((yield from self._map()), self._limit)
+            return _parse_complete(expanded, self._limit, self._max_members, compressed=True)
         if kind in (Kind.PING, Kind.ACK, Kind.ERROR):
             return wire.READERS[kind]((yield from self._map()))
         raise malformed(f"message type {kind} is not allowed in a stream")

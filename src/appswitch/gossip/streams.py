@@ -46,11 +46,10 @@ class TcpExchanges:
         self._last_served_seq: int | None = None  # of the last ping that this member answered
 
     def reader(self) -> stream_framing.Reader:
-        """Return a parser for one connection. Pass the errors that it raises to `refuse`."""
+        """Return a parser for one connection. Pass the errors that it raises to `count_rejected`."""
         return stream_framing.Reader(self._label, self._keys, self._limits.stream, self._limits.members)
 
-    def refuse(self, refused: Rejected) -> None:
-        """Count input that was rejected."""
+    def count_rejected(self, refused: Rejected) -> None:
         self._count("gossip_" + refused.reason, 1)
 
     def push_pull(self, to: Address, join: bool, now: float) -> Stream:

@@ -81,7 +81,7 @@ class Sync:
                 self._roster.check_versions(members)
                 self._roster.merge(members, now)
             case Fetch(), Fetched(state):
-                self._outbox.effects.append(MergeState(state, False))
+                self._outbox.effects.append(MergeState(state, join=False))
             case _:
                 raise malformed("an answer to something else")
         return None

@@ -214,7 +214,7 @@ class _Reader:
         count = self._scalars.read_array_header()
         if not count:
             return ()
-        if self._data[self._scalars.tell()] & 0xF0 == 0x90:  # an array
+        if self._data[self._scalars.tell()] & 0xF0 == 0x90:  # msgpack's fixarray: these are items, not digests
             self._items_left -= count
             if self._items_left < 0:
                 raise malformed("too many items")
@@ -225,7 +225,7 @@ class _Reader:
 
     def _item(self) -> VersionedItem:
         self._expect_array(3)
-        return VersionedItem(self._number(1), self._name(), self._bytes(MAX_VERSION_SIZE))
+        return VersionedItem(realm=self._number(1), name=self._name(), version=self._bytes(MAX_VERSION_SIZE))
 
     def _versions(self, limit: int) -> dict[str, bytes]:
         def read() -> tuple[str, bytes]:

@@ -33,7 +33,6 @@ def unpack(meta: bytes) -> dict[str, str]:
 
 
 def includes(meta: bytes, wanted: Mapping[str, str]) -> bool:
-    """Return whether the metadata has all of these tags."""
     return wanted.items() <= unpack(meta).items()
 
 

@@ -101,7 +101,7 @@ class Alive:
     raw_address: bytes
     port: int
     meta: bytes
-    versions: bytes
+    versions: bytes  # minimum, maximum and current version of memberlist's protocol, then of the delegate's
 
     @property
     def address(self) -> str:
@@ -163,16 +163,13 @@ OLD_VERSIONS = bytes([1, 2, 2, 0, 0, 0])
 #: msgpack's own errors are ValueErrors. A map whose key is a map raises TypeError.
 MSGPACK_ERRORS = (ValueError, TypeError, RecursionError)
 
-_ADDRESS_SIZES = (4, 16)
-
 
 def malformed(text: str) -> Rejected:
     return Rejected("malformed", text)
 
 
 def _pack(kind: Kind, fields: dict[str, object]) -> bytes:
-    body: bytes = msgpack.packb(fields, use_bin_type=False)
-    return bytes([kind]) + body
+    return bytes([kind]) + bytes(msgpack.packb(fields, use_bin_type=False))
 
 
 def _alive_fields(alive: Alive) -> dict[str, object]:
@@ -278,7 +275,7 @@ class Fields:
 
     def address(self, name: bytes) -> bytes:
         value = self.octets(name, 16)
-        if len(value) not in _ADDRESS_SIZES:
+        if len(value) not in (4, 16):
             raise malformed(f"{name.decode()} is neither an IPv4 nor an IPv6 address")
         return value
 

@@ -10,7 +10,7 @@ from appswitch.model.address import pack
 from appswitch.text.number import whole
 
 _V1_PREFIX, _V1_MAX_SIZE = b"PROXY ", 107
-_LOCAL, _PROXY = 0x20, 0x21
+_LOCAL, _PROXY = 0x20, 0x21  # version 2 with each command; LOCAL is a connection of the balancer itself
 #: Each valid family (UNSPEC, IPv4, IPv6, Unix) with each valid protocol (UNSPEC, stream, datagram), except TCP.
 _NOT_TCP = {family << 4 | protocol for family in range(4) for protocol in range(3)} - {0x11, 0x21}
 

@@ -49,5 +49,4 @@ class KeyRing:
             self._by_id.setdefault(each.id, []).append(each)
 
     def is_authentic(self, key_id: bytes, data: bytes, mac: bytes) -> bool:
-        """Return whether `mac` is valid for `data` under a key with this id."""
         return any(hmac.compare_digest(key.mac(data), mac) for key in self._by_id.get(key_id, ()))

@@ -48,7 +48,7 @@ class PartReassembler:
 
     def join(self, part: Datagram) -> Datagram | None:
         """Add a part. Return the whole datagram if its other half is here. Halves that do not match are dropped."""
-        key = part.sender, part.counter - bool(part.kind & REST)
+        key = part.sender, (part.counter - 1 if part.kind & REST else part.counter)
         timer, other = self._waiting.pop(key, (0, None))
         if other is None:
             if len(self._waiting) >= MAX_WAITING:

@@ -77,8 +77,8 @@ class Windows:
     def _new_window(self, sender: bytes) -> Window:
         if self._memory is None:
             return Window()
-        name, window = self._slot(self._memory, len(self._by_sender))
-        name[:] = sender
+        id_memory, window = self._slot(self._memory, len(self._by_sender))
+        id_memory[:] = sender
         _COUNT.pack_into(self._memory, 0, len(self._by_sender) + 1)
         return Window(window)
 

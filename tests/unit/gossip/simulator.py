@@ -416,7 +416,7 @@ class World:
             answer, effects = host.core.serve(message, self.clock(host))
             self.do(host, effects)
         except Rejected as refused:
-            host.core.streams.refuse(refused)
+            host.core.streams.count_rejected(refused)
         took = self._delay() + asker.slow
         if answer is None:
             self._at(self.now + took, self._done, asker, stream.id, None)

@@ -60,7 +60,6 @@ class ClusterKeys:
         self.changes = KeyChanges(settings.ring, self._apply, mirror.rings, members.all, self._usage)
 
     def gossip_keys(self) -> tuple[bytes, ...]:
-        """Derive the gossip's encryption keys from the ring's secrets."""
         return tuple(keys.derive(secret, keys.GOSSIP) for secret in self.changes.ring.secrets)
 
     def adopt(self, ring: Ring) -> None:
@@ -93,8 +92,6 @@ class ClusterKeys:
         if self.node is not None:
             self.node.set_keys(self.gossip_keys())
         self._send(messages.RingChanged(ring.document()))
-
-    # Automatic rotation
 
     async def keep_rotating(self, is_isolated: Callable[[], bool]) -> None:
         """Rotate the key whenever that is due. `is_isolated` tells if this host knows members but reaches none."""

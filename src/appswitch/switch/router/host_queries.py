@@ -66,10 +66,10 @@ class HostQueries:
             async with (
                 asyncio.timeout(other_hosts.ANSWER_TIMEOUT),
                 self._slots,
-                asyncio.timeout(other_hosts.FIRST_RESPONSE_TIMEOUT) as greeting,  # cancelled once connected
+                asyncio.timeout(other_hosts.FIRST_RESPONSE_TIMEOUT) as connecting,  # cancelled once connected
             ):
                 address = member.address, member.port
-                return wire.decode(await self._node.queries.ask(address, payload, lambda: greeting.reschedule(None)))
+                return wire.decode(await self._node.queries.ask(address, payload, lambda: connecting.reschedule(None)))
         except (*STREAM_ERRORS, wire.MalformedMessage):
             return _unreachable_reply("it does not answer: see `appswitch members`")
 

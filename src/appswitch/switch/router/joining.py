@@ -46,8 +46,6 @@ class Unreachable(JoinError):
 
 @dataclass(eq=False, repr=False)
 class ClusterJoiner:
-    """The seeds of this host, and the steps to join through them."""
-
     _settings: Membership
     _members: Members
     _replication: Replication

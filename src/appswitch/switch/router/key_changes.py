@@ -25,8 +25,6 @@ _STATE_NAMES = {MemberState.ALIVE: "alive", MemberState.SUSPECT: "suspect", Memb
 
 @dataclass(eq=False, repr=False)
 class KeyChanges:
-    """This host's key ring, and the commands that change it."""
-
     ring: Ring
     _apply: Callable[[Ring], None]  # puts a changed ring into use on this host
     _rings: Mapping[str, Ring]  # the ring that each host, including this one, has confirmed

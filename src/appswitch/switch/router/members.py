@@ -49,7 +49,7 @@ class Members:
         self._saved_addresses: list[Address] = []
         self._saved_peers = list(settings.peers)
         self._absent = [Member(*peer, MemberState.DEAD, incarnation=0) for peer in settings.peers]
-        #: Whether the absent members are already listed as failed.
+        #: Whether `all` includes the absent members yet. After a restart of only the router, they get time to answer.
         self.lists_absent = False
 
     def all(self) -> list[Member]:
@@ -104,11 +104,11 @@ class Members:
             for member in self._absent
             if member.name not in names and (member.address, member.port) not in addresses
         ]
-        reports = [record.value for record in self._records.of_kind(STANDBY) if isinstance(record.value, list)]
+        on_standby = [record.value for record in self._records.of_kind(STANDBY) if isinstance(record.value, list)]
         absent = [
             member
             for member in self._absent
-            if member.name not in self.node.departed() or any(member.name in report for report in reports)
+            if member.name not in self.node.departed() or any(member.name in listed for listed in on_standby)
         ]
         if (secure := self._trust.enforced) is None:
             return absent

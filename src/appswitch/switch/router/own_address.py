@@ -50,7 +50,6 @@ class OwnAddress:
 
     @property
     def wildcard(self) -> str:
-        """The wildcard address of the address family in use."""
         return "::" if ":" in self._last_bind else "0.0.0.0"
 
     def watch(self, members: Callable[[], list[Address]], on_change: Callable[[], None]) -> None:

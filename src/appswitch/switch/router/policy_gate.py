@@ -4,8 +4,9 @@ While the gate is closed, the mirror (cluster/mirror.py) exchanges no services, 
 hosts. No connection is possible in either direction, and clients behave as if the host were still down: they fail over,
 or `--wait-for` waits. The state is a record in the service table, so it survives a restart of the router.
 
-The policy's `[[owner]]` entries reserve names and addresses for certain users and hosts. Whenever they change, other
-hosts' rows are checked again, and the mirror omits those that violate them.
+A host's *head* is the record that names its policy version. The *founder* is a host that starts without other members
+to contact ("seeds"). The policy's `[[owner]]` entries reserve names and addresses for certain users and hosts. Whenever
+they change, other hosts' rows are checked again, and the mirror omits those that violate them.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ SYNC_TIMEOUT = 16.0
 CONTACT_TIMEOUT = 2.0
 #: Seconds between attempts to write into a full table.
 _RETRY_INTERVAL = 1.0
-#: The kinds of records (small replicated values) that pass a closed gate. A HEAD names a host's policy version.
+#: The kinds of records (small replicated values) that pass a closed gate.
 _UNGATED_KINDS = frozenset({exchange.HEAD, exchange.PIECE, exchange.SYNCING, STANDBY, USERS})
 
 
@@ -42,7 +43,8 @@ class PolicyGate:
         self._table, self._mirror, self._replication, self._cluster = table, mirror, replication, cluster
         self._deadline = asyncio.get_running_loop().time() + SYNC_TIMEOUT
         self._changed = asyncio.Event()  # set when `_is_ready` may have a new answer
-        self._contacted, self._done = asyncio.Event(), asyncio.Event()
+        self._contacted = asyncio.Event()  # set when there is no more need to wait for a member's first answer
+        self._done = asyncio.Event()  # set when the policy is synced and the gate is open
         self._tried_all_seeds = self._is_founding = False
         self._is_starting = starting
         replication.on_written = self._changed.set

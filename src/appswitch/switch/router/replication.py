@@ -45,7 +45,7 @@ class Replication:
     node: Node = field(init=False)  # set by the router
 
     def __post_init__(self) -> None:
-        self._writing = self._comparing = self._retrying = False
+        self._writing = self._comparing = self._retrying = False  # whether that task is running or scheduled
         #: Whether another member's state has been received.
         self.has_merged = False
         #: Called after received rows have been written.
@@ -205,7 +205,6 @@ class Replication:
         self._repair_timer = asyncio.get_running_loop().call_at(due, self._on_repair)
 
     def _on_repair(self) -> None:
-        """Fetch missing updates from the members that `Repair` has chosen."""
         self._repair_timer = None
         for request in self._repair.tick(asyncio.get_running_loop().time()):
             member, wanted = request.member, request.wanted

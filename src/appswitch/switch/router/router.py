@@ -4,7 +4,8 @@ It gossips the changes to this host's rows of the service table (writers notify 
 hosts' rows into the table. Programs do not need it for services that are already known, so it may crash and restart. It
 leaves the cluster on SIGTERM, or when the supervisor closes its channel.
 
-In a secure cluster (secure/), a signed *ledger* lists the members, and gossip runs inside a WireGuard tunnel.
+In a secure cluster (secure/), a signed *ledger* lists the members. An existing cluster is converted in *stages*: first
+the programs' traffic moves into a WireGuard tunnel (ENCRYPTING), and then gossip does too (trust is *enforced*).
 """
 
 from __future__ import annotations
@@ -118,7 +119,7 @@ class Router:
         if not self._stopping.is_set():
             self._report_address()
             self._start_tasks(f"{run_dir}/{poke.SOCKET_NAME}")
-            self.on_trust_changed([])
+            self.on_trust_changed(removed_names=[])
             await self._gate.wait()
             self._write_members()
             self._supervisor.send(messages.Joined())
@@ -231,7 +232,7 @@ class Router:
         ]
 
     def _start_tasks(self, poke_path: str) -> None:
-        """Start watching the table, this host's addresses and the members."""
+        """Start watching the table (writers notify the socket `poke_path`), this host's addresses and the members."""
         loop = asyncio.get_running_loop()
         pokes = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
         with contextlib.suppress(FileNotFoundError):

@@ -119,7 +119,6 @@ class SerfMember:
             await asyncio.sleep(_RETRY_INTERVAL)
 
     async def _join(self, seed: Address) -> bool:
-        """Try to join through `seed`, and return whether it answered."""
         reason = "no answer: check that the firewall allows TCP and UDP to that port"
         try:
             async with asyncio.timeout(_JOIN_TIMEOUT):
@@ -184,6 +183,6 @@ class SerfMember:
                 self._count("serf_refused", 1)
 
     def _count(self, name: str, amount: int) -> None:
-        """Add `amount` to a counter, translating gossip's counter names to Serf's."""
-        if counter := name if name.startswith("serf_") else _COUNTERS.get(name, "serf_refused"):
+        counter = name if name.startswith("serf_") else _COUNTERS.get(name, "serf_refused")
+        if counter:
             self._add_to_counter(counter, amount)

@@ -1,7 +1,8 @@
 """Implements `appswitch token`, `members remove` and `trust` in the router of a host that has a certificate.
 
 Each action can safely be repeated. Most need an *admin* host, which has the certificate authority's key. They work by
-adding signed statements to the *ledger*, the replicated record of the members, and sending them to all hosts.
+adding signed statements to the *ledger*, the replicated record of the members, and sending them to all hosts. A join
+token is *burned*, or no longer valid, once an admin has removed a host that joined with it.
 
 A cluster becomes secure in *stages*: at ENCRYPTING the programs' traffic moves into the WireGuard tunnel, and at
 ENFORCED gossip does too. `trust enforce` sends the actions "check", "advance" (to the next stage) and "spread".

@@ -26,8 +26,6 @@ _GATEWAY_PROCESS_NAME = b"appswitch-gw"
 
 
 class _RemoteSocket(NamedTuple):
-    """A TCP socket's kernel cookie, and its remote address and port."""
-
     cookie: int
     address: str
     port: int
@@ -111,7 +109,8 @@ def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket]) -> set[i
     def is_within_cluster(peer: _RemoteSocket) -> bool:
         if (end := ends.get(peer.cookie)) is None:
             return peer.cookie in gateway_cookies
-        # A client that came through a gateway host has an address of its own, which is not the socket's peer.
+        # REMOTE is to or from another host, and INGRESS from the outside. An outside client that came through a gateway
+        # host has an address of its own, which is not the socket's peer.
         by_gateway = end.kind == INGRESS and (unpack(end.peer[0]), end.peer[1]) != (peer.address, peer.port)
         return end.kind == REMOTE or by_gateway
 

@@ -38,8 +38,8 @@ async def enroll(
 ) -> tuple[HostCredentials, Ring]:
     """Request and save a certificate. Return it with the cluster's key ring. Raises SwitchError on failure.
 
-    `pin` is the hash of the authority's certificate. The host's keys are saved first, so that a retry does not cost a
-    second use of the token.
+    `pin` is the hash of the authority's certificate. `stored` has the host's keys, which are saved first, so that a
+    retry does not cost a second use of the token.
     """
     trust_file.save(membership_path, stored)
     request = certificates.make_request(Signer(stored.secret), name, signing.tunnel_key(stored.tunnel_secret))

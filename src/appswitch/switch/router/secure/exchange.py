@@ -33,8 +33,6 @@ _MAX_CONCURRENT = 128
 
 @dataclass(eq=False, repr=False)
 class LedgerSync:
-    """Both sides of the exchange."""
-
     _identity: HostCredentials
     _transport: tls.TlsTransport
     _apply: Callable[[], Awaitable[str | None]]  # enforces and saves a changed ledger; returns any error message
@@ -80,17 +78,16 @@ class LedgerSync:
         self._require_members(host)
         self._receive_ring(await link.ask(self._ring_message()))
 
-    async def serve(self, link: tls.TlsConnection, message: tls.Message) -> None:
-        """Run the server side of an exchange, whose first message is `message`."""
+    async def serve(self, link: tls.TlsConnection, first_message: tls.Message) -> None:
         ledger = self._ledger
         host = ledger.authority.host(link.certificate)
-        await self._merge(message, certificate_statement(host.der))
+        await self._merge(first_message, certificate_statement(host.der))
         if not (ledger.is_member(host.key) and self._identity.is_member):  # send only the statements that say why
             same_name = [member for member in ledger.members.values() if member.name.lower() == host.name.lower()]
             about = (ledger.about(member.key) for member in (host, self._identity.host, *same_name))
             await link.send({"statements": [statement for statements in about for statement in statements]})
             return
-        await link.send({} if message.get("digest") == ledger.digest else {"ids": list(ledger.statements)})
+        await link.send({} if first_message.get("digest") == ledger.digest else {"ids": list(ledger.statements)})
         message = await link.receive()
         await self._merge(message)
         self._require_members(host)

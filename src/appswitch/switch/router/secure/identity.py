@@ -98,7 +98,6 @@ def load(membership_path: str, settings: Membership) -> HostCredentials | None:
 
 
 def removal_message(identity: HostCredentials) -> str:
-    """Return the error message for a host that is no longer a member."""
     reason = "was removed from" if identity.ledger.is_removed(identity.host.key) else "has lost its name to another in"
     return f"this host {reason} the cluster: run `appswitch leave`; to return, join with a new token"
 

@@ -192,18 +192,18 @@ class SecureMember:
                 await self.exchange.sync_all([statements.removal(self.identity.signer, self.identity.host.key)])
 
     async def apply(self) -> str | None:
-        """Enforce and save the ledger. Return an error message or None. Cancelling the caller does not stop this."""
+        """Put the ledger into effect. Return an error message or None. Cancelling the caller does not stop this."""
         return await asyncio.shield(self._apply())
 
     async def _apply(self) -> str | None:
         async with self._lock:
             digest = self.ledger.digest
             if digest != self._applied_digest or self.problems.keys() & _APPLY_STEPS:
-                await self._enforce()
+                await self._apply_changes()
                 self._applied_digest = digest
             return next((self.problems[step] for step in _APPLY_STEPS if step in self.problems), None)
 
-    async def _enforce(self) -> None:
+    async def _apply_changes(self) -> None:
         """Bring the trust file, the table, the tunnel and the open connections in line with the ledger."""
         identity, previous_peers, self._peers = self.identity, self._peers, self.identity.peers
         try:

@@ -73,11 +73,11 @@ class Mesh:
             return []
         changed = [peer for key, (peer, _) in wanted.items() if previous is None or previous.get(key) != wanted[key]]
         handshakes = await asyncio.to_thread(self.device.handshakes)
-        restarted = [
-            key
-            for key, (_, session) in (previous or {}).items()
-            if key in wanted and wanted[key][1] != session and time.time() - handshakes.get(key, 0) > _MAX_HANDSHAKE_AGE
-        ]
+        restarted = []
+        for key, (_, old_session) in (previous or {}).items():
+            has_new_session = key in wanted and wanted[key][1] != old_session
+            if has_new_session and time.time() - handshakes.get(key, 0) > _MAX_HANDSHAKE_AGE:
+                restarted.append(key)
         await asyncio.to_thread(self.device.remove_peers, [*handshakes.keys() - wanted.keys(), *restarted])
         await asyncio.to_thread(self.device.add_peers, changed)
         self._peers = wanted

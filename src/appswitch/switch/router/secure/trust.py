@@ -177,12 +177,13 @@ class Trust:
     def publish(self) -> None:
         """Update this host's records: its problems, its unreachable members, and its offer during a conversion."""
         member, records = self.member, self._table.records
-        problems, offer, unreached = [self._problem] if self._problem else [], None, []
+        problems, unreached = [self._problem] if self._problem else [], []
+        offer = None
         if member:
             problems, unreached = self._problems_of(member), member.unreached()[:_MAX_NAMES_LISTED]
-        if member and member.identity.admin and member.ledger.stage < ledger.ENFORCED:
-            port = tunnel.port_beside(self._settings.gossip_port)
-            offer = [member.ledger.authority.pin, self._router.here.address, port]
+            if member.identity.admin and member.ledger.stage < ledger.ENFORCED:
+                port = tunnel.port_beside(self._settings.gossip_port)
+                offer = [member.ledger.authority.pin, self._router.here.address, port]
         with suppress(OSError):  # the next call retries
             for kind, value in ((PROBLEMS, problems or None), (AUTHORITY, offer), (UNREACHED, unreached or None)):
                 if records.get(kind, "") != value:
@@ -263,6 +264,5 @@ class Trust:
         return signing.is_signed(member.ledger.authority.key, signing.REQUEST, payload, raw)
 
 
-def _signed_payload(key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
-    """Return the bytes that a request's signature covers: the target host's key, the user and the request."""
-    return json.dumps([key and key.hex(), uid, request], sort_keys=True).encode()
+def _signed_payload(host_key: bytes | None, uid: int | None, request: Mapping[str, Any]) -> bytes:
+    return json.dumps([host_key and host_key.hex(), uid, request], sort_keys=True).encode()
