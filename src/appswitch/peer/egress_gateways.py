@@ -52,7 +52,8 @@ class EgressGateways:
     ) -> list[Service]:
         """Sort gateways for a new connection, with the program's current one first. `failed` is from `Hosts.silent`."""
         current_host = self.chosen(program, destination)
-        return sorted(balance.order(rows, 0, _RANDOM, failed, vip), key=lambda row: row.host != current_host)
+        ordered = balance.order(rows, 0, _RANDOM, failed, vip)  # by a hash of the program's virtual IP
+        return sorted(ordered, key=lambda row: row.host != current_host)
 
     def chosen(self, program: int, destination: bytes) -> str | None:
         """Return the host of the program's gateway for the destination's address family, if it has one."""

@@ -59,8 +59,9 @@ class GatewayDialer(Dialer):
         if reply.code in _NO_ROUTE or reply.code in _OVERLOADED:
             raise Declined(reply.code, os.strerror(reply.code))
         self.reply = reply
-        answered = reply.code in (0, errno.ECONNREFUSED) and now - (self._acknowledged_at or now) < _SYN_RETRY
-        conclusive = answered and self.row not in self._suspects
+        is_prompt = now - (self._acknowledged_at or now) < _SYN_RETRY
+        # The destination has answered this gateway's first SYN, so the silent gateways are at fault.
+        conclusive = reply.code in (0, errno.ECONNREFUSED) and is_prompt and self.row not in self._suspects
         for row in self._suspects if conclusive else ():
             self._hosts.failed(row, errno.EHOSTUNREACH, now)
         self.should_keep_gateway = not self._overloaded and (conclusive or not self._suspects)

@@ -98,8 +98,8 @@ class Peers:
 
     def is_ours(self, carrier: _socket.socket) -> bool:
         """Return whether a process of the switch made this connection (SO_PEERCRED)."""
-        raw: bytes = carrier.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
-        pid, uid, _ = _CREDENTIALS.unpack(raw)
+        credentials = carrier.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size)
+        pid, uid, _ = _CREDENTIALS.unpack(credentials)
         if uid != self._uid:
             return False
         if pid not in self._pids:
@@ -141,9 +141,7 @@ class Receiver:
 
     def __init__(self, peers: Peers, buffers: Buffers, counters: Counters, postpone: Callable[[int], None]) -> None:
         """`postpone` is called with a carrier whose note has not arrived yet, and must retry `receive` when it has."""
-        self._peers, self._postpone = peers, postpone
-        self._buffers = buffers
-        self._counters = counters
+        self._peers, self._buffers, self._counters, self._postpone = peers, buffers, counters, postpone
         #: The carriers that `postpone` is waiting on, each with the path of its listener.
         self.late_carriers: dict[int, str] = {}
 
@@ -153,7 +151,7 @@ class Receiver:
         Closes `fd`, unless it is postponed or is itself the end.
         """
         carrier = view(fd)
-        end = -1
+        end = -1  # setting it to `fd` keeps that open
         try:
             if not self._peers.is_ours(carrier):
                 self._refuse("a process outside the switch connected to a listener's Unix socket; closed")

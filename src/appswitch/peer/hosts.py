@@ -1,6 +1,7 @@
 """One process's knowledge of its cluster: this host's keys and address, and the outcomes of connects to other hosts.
 
 Connects may use TCP Fast Open, which sends the header as "early data" in the SYN. Some networks drop such SYNs.
+A `row` is an instance of a service, and `row.real` the address and port at which its host accepts connections to it.
 """
 
 from __future__ import annotations

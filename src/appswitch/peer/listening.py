@@ -45,7 +45,7 @@ def listen(node: LocalNode, family: int) -> tuple[socket.socket, str] | None:
 
 
 def enters_tunnel(node: LocalNode, old_address: str) -> bool:
-    """Return whether a port at `old_address` is being replaced because the cluster becomes secure."""
+    """Return whether a port at `old_address` is being replaced because the cluster moves to WireGuard."""
     return tunnel.is_tunnel_address(node.address) and bool(old_address) and not tunnel.is_tunnel_address(old_address)
 
 

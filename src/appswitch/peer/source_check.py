@@ -1,7 +1,4 @@
-"""Checks the client identity in another host's header against the address that the header came from.
-
-In a secure cluster, WireGuard ties that address to one host.
-"""
+"""In a secure cluster, checks a header's client against its source address, which WireGuard ties to one host."""
 
 from __future__ import annotations
 

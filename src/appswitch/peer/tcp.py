@@ -15,7 +15,7 @@ from appswitch.linux import libc
 #: The SO_LINGER values that make close() send a reset, or a normal FIN.
 RESET_AT_CLOSE, END_AT_CLOSE = struct.pack("ii", 1, 0), bytes(8)
 _INET, _STREAM = int(socket.AF_INET), int(socket.SOCK_STREAM)  # the socket's real family does not matter here
-_ESTABLISHED, _SYN_SENT, _CLOSE = 1, 2, 7
+_ESTABLISHED, _SYN_SENT, _CLOSE = 1, 2, 7  # linux/tcp_states.h
 _PROBES_OFFSET, _TOTAL_RETRANS_OFFSET = 3, 100  # tcpi_probes and tcpi_total_retrans of struct tcp_info
 _U32 = struct.Struct("=I")
 _MSG_FASTOPEN = 0x20000000
@@ -26,8 +26,7 @@ _UNSPEC = bytes(16)
 
 def state_of(sock: _socket.socket) -> int:
     """Return the socket's TCP state (linux/tcp_states.h)."""
-    state: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
-    return state
+    return sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, 1)[0]
 
 
 def is_connecting(sock: _socket.socket) -> bool:
@@ -51,19 +50,20 @@ def is_connected(sock: _socket.socket) -> bool:
     return state != _SYN_SENT
 
 
-def connect(sock: _socket.socket, real: tuple[str, int]) -> None:
+def connect(sock: _socket.socket, peer: tuple[str, int]) -> None:
     """Start connecting a non-blocking socket. Raises OSError if that fails immediately."""
-    if (code := sock.connect_ex(_address_for(sock, real))) not in (0, errno.EINPROGRESS):
+    if (code := sock.connect_ex(_address_for(sock, peer))) not in (0, errno.EINPROGRESS):
         raise OSError(code, "connect")
 
 
-def fast_open(sock: _socket.socket, real: tuple[str, int], header: bytes) -> bytes:
+def fast_open(sock: _socket.socket, peer: tuple[str, int], header: bytes) -> bytes:
     """Start connecting with the header in the SYN (RFC 7413). Return the part that did not fit."""
-    return header[sock.sendto(header, _WITH_SYN, _address_for(sock, real)) :]
+    return header[sock.sendto(header, _WITH_SYN, _address_for(sock, peer)) :]
 
 
-def _address_for(sock: _socket.socket, real: tuple[str, int]) -> tuple[str, int]:
-    return (f"::ffff:{real[0]}", real[1]) if sock.family == AF_INET6 and ":" not in real[0] else real
+def _address_for(sock: _socket.socket, peer: tuple[str, int]) -> tuple[str, int]:
+    host, port = peer
+    return (f"::ffff:{host}", port) if sock.family == AF_INET6 and ":" not in host else peer
 
 
 def send_header(sock: _socket.socket, header: bytes) -> None:
@@ -86,8 +86,7 @@ def retransmissions(sock: _socket.socket) -> int:
 
 def unanswered_probes(sock: _socket.socket) -> int:
     """Return the number of unanswered keep-alive and window probes. A reset does not count as an answer."""
-    probes: int = sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _PROBES_OFFSET + 1)[_PROBES_OFFSET]
-    return probes
+    return sock.getsockopt(IPPROTO_TCP, socket.TCP_INFO, _PROBES_OFFSET + 1)[_PROBES_OFFSET]
 
 
 def socket_of(fd: int) -> _socket.socket:

@@ -3,9 +3,10 @@
 Each request runs in a short-lived fork of the supervisor, whose exit closes its descriptors. It asks the supervisor for
 an identity, as `appswitch run` does. An exec becomes one more program with the container's identity.
 
-The *engine* is Docker, Podman or the like, and a *sandbox* the network namespace that it made. `init` is our helper
-that runs first in the container. A *native* container runs under runc without AppSwitch. A *plain* one has no
-appswitch.* label. With `engine_first`, it uses the engine's DNS and sees the engine's address as its own.
+The *engine* is Docker, Podman or the like, and a *sandbox* the network namespace that it made. The *runtime* is runc.c,
+which the engine calls in place of runc. `init` is our helper that runs first in the container. A *native* container
+runs under runc without AppSwitch. A *plain* one has no appswitch.* label. With `engine_first`, it uses the engine's DNS
+and sees the engine's address as its own.
 """
 
 from __future__ import annotations
@@ -146,6 +147,7 @@ class _RuntimeCall:
             os.close(fd)
 
     def _create(self, bundle: Path) -> None:
+        """Save the notes, and have runc create the container from a config.json that starts `init`, unless native."""
         path, first_fd = bundle / "config.json", self._args.first_fd
         original = path.read_bytes()
         config = self.config = json.loads(original)
@@ -205,6 +207,7 @@ class _RuntimeCall:
                 os.write(init.copy_from(pid, 2), f"appswitch: warning: {warning}\n".encode())
 
     def _start(self, config: Document, notes: BundleNotes, pid: int) -> None:
+        """Register the container, fill in its /etc/hosts and resolv.conf, and let `init` run its command."""
         engine = network.socket_in_namespace(pid)
         if self._is_host_namespace(f"/proc/{pid}/ns/net"):
             raise Refusal(native.HOST_NETWORK)
@@ -215,9 +218,8 @@ class _RuntimeCall:
         if not leads_outside:
             attachments = [attachment._replace(internal=True) for attachment in attachments]
         described = Container(self._args.container, notes.options.owner, address, None, files.resolvers(resolv_conf))
-        described = described._replace(
-            sandbox=network.sandbox_of(engine), attachments=attachments, pod_uid=notes.facts.pod_uid
-        )
+        sandbox = network.sandbox_of(engine)
+        described = described._replace(sandbox=sandbox, attachments=attachments, pod_uid=notes.facts.pod_uid)
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
         if not leads_outside:

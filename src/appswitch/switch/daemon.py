@@ -179,7 +179,5 @@ def _run_daemon(settings: Settings, lock: int, level: int, report: int) -> None:
 
 
 def _report(fd: int, text: str) -> None:
-    try:
+    with suppress(OSError):  # the pipe was closed when the switch came up
         os.write(fd, text.encode(errors="backslashreplace"))
-    except OSError:
-        pass  # the pipe was closed when the switch came up

@@ -20,6 +20,7 @@ The keeper process holds a copy of all items, for the next supervisor. The keys 
 
 from __future__ import annotations
 
+import os
 import socket
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
@@ -61,6 +62,11 @@ class ProcessLink(NamedTuple):
 def with_prefix(store: FdStore, prefix: str) -> dict[str, StoredItem]:
     """Return the items whose keys start with `prefix`, by the rest of the key."""
     return {key[len(prefix) :]: item for key, item in store.items() if key.startswith(prefix)}
+
+
+def drop(store: FdStore, key: str) -> None:
+    for fd in store.pop(key, StoredItem()).fds:
+        os.close(fd)
 
 
 def descriptors(store: FdStore) -> list[int]:

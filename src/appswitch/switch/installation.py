@@ -19,7 +19,6 @@ def record() -> None:
 
 
 def has_changed() -> bool:
-    """Return whether a recorded file was modified, replaced or removed."""
     return any(_fingerprint(path) != fingerprint for path, fingerprint in _recorded.items())
 
 

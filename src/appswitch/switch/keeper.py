@@ -16,6 +16,7 @@ import signal
 import socket
 import time
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 
 from appswitch.channel import codec, messages
@@ -26,7 +27,7 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import control_groups
 from appswitch.switch import installation
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
-from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem, descriptors
+from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem, descriptors, drop
 from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
 
 log = logging.getLogger("appswitch.supervisor")
@@ -133,11 +134,9 @@ class Keeper:
     def _on_signal(self, link: ProcessLink) -> None:
         """Stop the switch on SIGTERM or SIGINT, even if the supervisor has just died."""
         self._store[STOPPING_KEY] = StoredItem()  # makes the next supervisor only finish the shutdown
-        try:
+        with suppress(BlockingIOError, ProcessLookupError):
             self._wake_r.recv(64)
             signal.pidfd_send_signal(link.pidfd, signal.SIGTERM)
-        except (BlockingIOError, ProcessLookupError):
-            pass
 
     def _receive(self, link: ProcessLink) -> bool:
         """Handle the supervisor's pending messages. Returns False if it has closed its socket."""
@@ -157,10 +156,10 @@ class Keeper:
     def _handle(self, link: ProcessLink, message: Message) -> None:
         match message:
             case messages.Put(key, document, fds):
-                self._drop(key)
+                drop(self._store, key)
                 self._store[key] = StoredItem(document, fds)
             case messages.DropEntry(key, answer):
-                self._drop(key)
+                drop(self._store, key)
                 if answer:
                     send(link, messages.Dropped(key))
             case messages.Up():
@@ -174,10 +173,6 @@ class Keeper:
                 send(link, messages.UpgradeRefused(execute(python, path, self._store, link)))
             case messages.Down():
                 self._is_down = True
-
-    def _drop(self, key: str) -> None:
-        for fd in self._store.pop(key, StoredItem()).fds:
-            os.close(fd)
 
     def _on_exit(self, link: ProcessLink) -> None:
         """Reap the supervisor, and decide whether and when the next one starts."""

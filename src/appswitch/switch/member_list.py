@@ -1,4 +1,7 @@
-"""Writes the list of cluster members to the service table, where `appswitch members` reads it."""
+"""Writes the list of cluster members to the service table, where `appswitch members` reads it.
+
+Gossip supplies each `Member`. The `mirror` has what other hosts have replicated to this one, such as program counts.
+"""
 
 from __future__ import annotations
 

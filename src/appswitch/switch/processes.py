@@ -47,7 +47,6 @@ def reap(pidfd: int, flags: int = 0) -> Exit | None:
 
 
 def kill(pidfd: int) -> None:
-    """Send SIGKILL to a process, which may already have exited."""
     with suppress(ProcessLookupError):  # its parent has already reaped it
         signal.pidfd_send_signal(pidfd, signal.SIGKILL)
 

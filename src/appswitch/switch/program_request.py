@@ -94,15 +94,13 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
 def _gateway_names(values: Sequence[str]) -> tuple[str, ...]:
     """Parse the values of --at, which say at which gateways --expose publishes."""
     names = {name.strip() for value in values for name in value.split(",")}
-    if len(names) > _MAX_GATEWAYS or not all(
-        0 < len(name) <= _MAX_GATEWAY_NAME and name.isprintable() for name in names
-    ):
+    are_valid = all(0 < len(name) <= _MAX_GATEWAY_NAME and name.isprintable() for name in names)
+    if len(names) > _MAX_GATEWAYS or not are_valid:
         raise Refusal(f"--at takes `{publication.ALL}`, or up to {_MAX_GATEWAYS} names that `appswitch members` shows")
     return (publication.ALL,) if publication.ALL in map(str.lower, names) else tuple(sorted(names))
 
 
 def _gateway_ports(texts: Sequence[str]) -> tuple[GatewayPort, ...]:
-    """Parse the values of --expose as ports of gateways."""
     ports = tuple(dict.fromkeys(map(publication.parse, texts)))
     if not ports:
         raise Refusal("--at says where --expose publishes: add --expose GATEWAYPORT:PORT")

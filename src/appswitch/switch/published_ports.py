@@ -31,13 +31,9 @@ _BACKLOG = 1024
 
 
 def conflicting_programs(entry: ProgramEntry, entries: Iterable[ProgramEntry]) -> list[ProgramEntry]:
-    """Return the other programs that hold ports which this one wants."""
     wanted = [place for places in _wanted(entry) for place in places]
-    return [
-        other
-        for other in entries
-        if other is not entry and any(place.overlaps(taken) for place in wanted for taken in other.places)
-    ]
+    others = (other for other in entries if other is not entry)
+    return [other for other in others if any(place.overlaps(taken) for place in wanted for taken in other.places)]
 
 
 def _wanted(entry: ProgramEntry) -> list[list[PublishedSocket]]:

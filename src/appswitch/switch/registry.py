@@ -259,21 +259,22 @@ class Registry:
         if hosts is None:
             return live
         relevant = set() if request.ip is None else {request.ip}
-        attempt, held = 0, True
-        while request.name is not None and held:  # collect every address that `assign` may try
+        attempt, is_taken = 0, True
+        while request.name is not None and is_taken:  # collect every address that `assign` may try
             vip = derived_vip(request.name, self.network, attempt)
             relevant.add(vip)
-            held = any(claim.name != request.name for claim in [*live.get(vip, ()), *hosts.claims(vip)])
+            is_taken = any(claim.name != request.name for claim in [*live.get(vip, ()), *hosts.claims(vip)])
             attempt += 1
         current_vip = hosts.vip_of(request.name) if request.name is not None else None
         for vip in [*relevant, *([] if current_vip is None else [current_vip])]:
             admitted = hosts.claims(vip)
-            if any(claim.host for claim in admitted):  # `host` is "" for this host
+            # If other hosts (`host` is "" for this one) claim it too, only the claims that have won count.
+            if any(claim.host for claim in admitted):
                 admitted_here = {(claim.name, claim.uid) for claim in admitted if not claim.host}
                 local_claims = [claim for claim in live.pop(vip, ()) if (claim.name, claim.uid) in admitted_here]
                 live[vip] = [*(claim for claim in admitted if claim.host), *local_claims]
         if current_vip in live:
-            live[current_vip] = live.pop(current_vip)
+            live[current_vip] = live.pop(current_vip)  # moves it to the end
         return live
 
     def _holding(self) -> list[ProgramEntry]:
@@ -310,7 +311,6 @@ class Registry:
         return [claim for entry in self.sharing(vip) for claim in self._claims(entry)]
 
     def sharing(self, vip: bytes) -> list[ProgramEntry]:
-        """Return the attached programs with this virtual IP."""
         return [entry for entry in self.attached() if entry.identity.vip == vip]
 
     def programs_of(self, worker: int) -> list[ProgramEntry]:

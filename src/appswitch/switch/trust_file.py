@@ -60,9 +60,9 @@ def load(membership_path: str) -> TrustState | None:
         keys = (b64decode(document[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
         secret, tunnel_secret, authority, authority_secret = keys
         statements, tokens = list(map(b64decode, document["statements"])), list(map(list, document["tokens"]))
-        standing = document["others"], document.get("is_removed", False)
+        label, others, is_removed = str(document["label"]), document["others"], document.get("is_removed", False)
         return TrustState(
-            str(document["label"]), secret, tunnel_secret, authority, authority_secret, statements, tokens, *standing
+            label, secret, tunnel_secret, authority, authority_secret, statements, tokens, others, is_removed
         )
     except (FileNotFoundError, NotADirectoryError):
         return None

@@ -19,6 +19,7 @@ from typing import Any
 from appswitch.control.paths import RunDir
 from appswitch.linux import procfs, program_cgroup, storage
 
+#: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
 Row = dict[str, Any]
 
 #: The fields of a program's record that are saved.
@@ -31,7 +32,7 @@ def save_survivors(run_dir: RunDir, *, crashed: bool = False) -> None:
     """Record the programs that outlived switches here. If `crashed`, the table may be damaged. Raises OSError."""
     survivors = running(run_dir)
     has_table = os.path.exists(f"{run_dir.table}/data.mdb")
-    if has_table and (records := _records_by_child(run_dir) if crashed else _records(run_dir)):
+    if has_table and (records := _records_in_child(run_dir) if crashed else _records(run_dir)):
         survivors += match(records, _namespaces(), {row["net"] for row in survivors}, _has_address)
     _write(run_dir, survivors)
 
@@ -100,7 +101,7 @@ def _records(run_dir: RunDir) -> list[Row]:
         return []
 
 
-def _records_by_child(run_dir: RunDir) -> list[Row]:
+def _records_in_child(run_dir: RunDir) -> list[Row]:
     """Call `_records` in a forked process. Returns an empty list if it fails, or crashes on a damaged table."""
     read_fd, write_fd = os.pipe()
     if (child := os.fork()) == 0:

@@ -32,8 +32,8 @@ _NAME_LENGTH_LIMIT = 400
 #: The prefix of the stored value for a virtual IP without barred claims. Every lookup tests it, to avoid unpacking.
 _NONE_BARRED = pack([[], []])[:2]
 
+#: The host ID, name and uid of each claim to a virtual IP that has lost a conflict.
 Barred = list[tuple[bytes, str | None, int]]
-"""The host ID, name and uid of each claim to a virtual IP that has lost a conflict."""
 
 
 class Claims:
@@ -90,7 +90,6 @@ class Claims:
         return [bytes(key[:_VIP_SIZE]) for key in keys if key[_VIP_SIZE:] == wanted_id]
 
     def own(self, vip: bytes, txn: Any) -> list[Claim]:
-        """Return this host's claims to a virtual IP."""
         value = txn.get(vip + OWN_HOST_ID, db=self._claims)
         return [] if value is None else _decode(vip, value)
 
@@ -160,11 +159,11 @@ class Claims:
         for name in {*earliest_by_name, *(old_names or ())}:
             self._set_address(name, vip, earliest_by_name.get(name), txn)
         if admitted:
-            ids = [
+            barred_ids = [
                 [OWN_HOST_ID if claim.host == this_host else host_id(claim.host), claim.name, claim.uid]
                 for claim in barred
             ]
-            txn.put(vip, pack([ids, sorted(earliest_by_name)]), db=self._owners)
+            txn.put(vip, pack([barred_ids, sorted(earliest_by_name)]), db=self._owners)
         elif old_names is not None:
             txn.delete(vip, db=self._owners)
 

@@ -32,11 +32,8 @@ class Progress(NamedTuple):
 
 
 def write(directory: str, progress: Progress) -> None:
-    fd = os.open(_path(directory), os.O_WRONLY | os.O_CREAT, 0o600)
-    try:
-        os.write(fd, _FORMAT.pack(*progress))
-    finally:
-        os.close(fd)
+    with open(os.open(_path(directory), os.O_WRONLY | os.O_CREAT, 0o600), "wb", buffering=0) as file:
+        file.write(_FORMAT.pack(*progress))
 
 
 def read(directory: str) -> Progress | None:

@@ -30,7 +30,8 @@ class Denials:
         digest = _digest(record)
         with suppress(OSError), self._storage.transaction() as txn:
             cursor = txn.cursor(self.database)
-            key = (int.from_bytes(cursor.key()) + 1 if cursor.last() else 1).to_bytes(8)
+            last_number = int.from_bytes(cursor.key()) if cursor.last() else 0
+            key = (last_number + 1).to_bytes(8)
             previous_key = txn.replace(digest, key, db=self._keys)
             if stored := previous_key and txn.pop(previous_key, db=self.database):
                 before = _decode(stored)

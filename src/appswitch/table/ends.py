@@ -88,11 +88,10 @@ class Ends:
         self._by_cookie[end.cookie] = end
         if not self._free:
             return  # the disk is full, so a restarted worker will not know this end
-        slot = self._free.pop()
-        end.slot = slot
+        end.slot = self._free.pop()
         _RECORD.pack_into(
             self._map,
-            slot * _RECORD.size,
+            end.slot * _RECORD.size,
             end.cookie,
             end.program,
             end.kind,
@@ -184,7 +183,6 @@ def read_ends(path: str) -> Iterator[End]:
 
 
 def read_ends_among(path: str, cookies: set[int]) -> list[End]:
-    """Return the ends in a worker's file that have one of these cookies."""
     with open(path, "rb") as file:
         data = file.read()
     stored = memoryview(data).cast("Q")[:: _RECORD.size // 8].tolist()

@@ -100,7 +100,7 @@ class Recorder:
     def _write(self, entry: Entry, started_at: int) -> None:
         ring, reference, total, _ = entry
         timestamp, totals = now(), self.totals
-        microseconds = started_at and (timestamp - started_at) // 1000 + 1
+        microseconds = started_at and (timestamp - started_at) // 1000 + 1  # at least 1, since 0 means not measured
         if microseconds > MAX_VALUE:
             microseconds = MAX_VALUE
         ring.add(timestamp, reference | microseconds)
@@ -121,9 +121,8 @@ class Recorder:
     def _total_index(self, flow: Flow) -> int:
         """Return the index in `totals` for a flow's service and verdict, allocating it if necessary."""
         name = f"{flow.verdict} {flow.service or OTHER}".encode()
-        if name not in self._total_slots and (
-            len(name) > _NAME_SIZE or len(self._total_slots) >= _MAX_TOTALS - len(VERDICTS)
-        ):
+        has_room = len(name) <= _NAME_SIZE and len(self._total_slots) < _MAX_TOTALS - len(VERDICTS)
+        if name not in self._total_slots and not has_room:  # the last slots are kept for each verdict's OTHER
             name = f"{flow.verdict} {OTHER}".encode()
         offset = self._total_slots.setdefault(name, len(self._total_slots)) * _TOTAL.size
         self._names[offset : offset + len(name)] = name

@@ -35,7 +35,6 @@ class Generations:
         txn.put(_ALL, int(txn.id()).to_bytes(8, "big"), db=self.database)
 
     def changed(self, vip: bytes, txn: Any) -> None:
-        """Record that this transaction affects one virtual IP."""
         self.is_dirty = True
         txn.put(_bucket_key(vip), int(txn.id()).to_bytes(8, "big"), db=self.database)
 

@@ -1,6 +1,6 @@
 """A ring buffer of one writer's recent records, in a mapped file. Readers take no lock, and detect overwritten data.
 
-    head          four words: records written, bytes of descriptions written, a random ID, and one unused
+    head          three words: records written, bytes of descriptions written, and a random ID
     records       two words each: the time (linux.clock), and a description's position << VALUE_BITS | a value
     descriptions  a second ring of two-byte lengths, each followed by MessagePack; many records share one
 
@@ -18,9 +18,9 @@ from appswitch.table.codec import pack, unpack
 
 VALUE_BITS = 28
 MAX_VALUE = (1 << VALUE_BITS) - 1
-_POSITIONS = 1 << 64 - VALUE_BITS
-_COUNT, _WRITTEN, _ID, _FIRST_RECORD = range(4)
-_HEAD = struct.Struct("=4Q")
+_POSITIONS = 1 << (64 - VALUE_BITS)  # a description's position in a record wraps around at this
+_COUNT, _WRITTEN, _ID, _FIRST_RECORD = range(4)  # indexes of words
+_HEAD = struct.Struct("=3Q")
 _RECORD = struct.Struct("=2Q")
 #: Strings in a description are truncated to this many characters.
 _MAX_TEXT_LENGTH = 500
@@ -63,7 +63,7 @@ class Writer:
         data = len(data).to_bytes(2) + data
         capacity, position = len(self._descriptions), self.words[_WRITTEN]
         if position % capacity + len(data) > capacity:
-            position += -position % capacity
+            position += -position % capacity  # skip to the ring's start, so that no description is split
         self.words[_WRITTEN] = position + len(data)  # first, so readers distrust what is overwritten
         self._descriptions[position % capacity : position % capacity + len(data)] = data
         return position % _POSITIONS << VALUE_BITS
@@ -96,13 +96,13 @@ class Reading(NamedTuple):
 
 def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
     """Return the records that the reader has not seen. `seen` maps ring IDs to the number of records already read."""
-    count, _, id_number, _ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
+    count, _, id_number = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
     ring_id = f"{id_number:x}"
     first_unseen = min(count, max(0, seen.get(ring_id, 0)))
     if first_unseen == count:
         return Reading(ring_id, count, [], {}, 0)
     data = os.pread(fd, layout.end - layout.start, layout.start)
-    count_now, written, *_ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
+    count_now, written, _ = _HEAD.unpack(os.pread(fd, _HEAD.size, layout.start))
     records, descriptions = [], {}
     # The oldest slot may be half overwritten.
     for index in reversed(range(max(first_unseen, count_now + 1 - layout.records), count)):
@@ -111,8 +111,9 @@ def read(fd: int, layout: Layout, seen: dict[str, int]) -> Reading:
         if position not in descriptions:
             distance = (written - position) % _POSITIONS
             if distance > layout.descriptions:
-                break
-            offset = layout.descriptions_start - layout.start + (written - distance) % layout.descriptions + 2
-            descriptions[position] = unpack(data[offset : offset + int.from_bytes(data[offset - 2 : offset])])
+                break  # its description was overwritten
+            offset = layout.descriptions_start - layout.start + (written - distance) % layout.descriptions
+            length = int.from_bytes(data[offset : offset + 2])
+            descriptions[position] = unpack(data[offset + 2 : offset + 2 + length])
         records.append((timestamp, position, word & MAX_VALUE))
     return Reading(ring_id, count, records[::-1], descriptions, count - first_unseen - len(records))

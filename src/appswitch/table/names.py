@@ -126,19 +126,18 @@ def _claimants(table: Table, vip: bytes) -> Iterator[tuple[str, int]]:
 def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes) -> bool:
     """Return whether a container must not see the names of this virtual IP."""
     holders = table.sandboxes.under(vip)
-    other_project = bool(container.access and holders) and all(
-        _is_other_project(container, sandbox) for sandbox in holders
-    )
-    return other_project or _is_separated(table, client, vip)
+    is_scoped = bool(container.access)
+    if is_scoped and holders and all(_is_other_project(container, sandbox) for sandbox in holders):
+        return True
+    return _is_separated(table, client, vip)
 
 
 def _is_other_project(container: Container | None, target: Sandbox) -> bool:
     """Return whether `target` is in another project and only one side is scoped, so that no tags separate them."""
     if container is None or not (container.plain and target.plain and container.owner and target.owner):
         return False
-    return container.owner != target.owner and bool(container.access) != bool(
-        engine_tags.values(target.tags, engine_tags.ACCESS)
-    )
+    is_scoped, target_is_scoped = bool(container.access), bool(engine_tags.values(target.tags, engine_tags.ACCESS))
+    return container.owner != target.owner and is_scoped != target_is_scoped
 
 
 def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:

@@ -80,7 +80,6 @@ class Outcomes(Recorder):
         return client._replace(name=names[0] if names else client.name or unpack(source))
 
     def admit_outsider(self, address: bytes, rows: list[Service], rule_prefix: str = "") -> list[Service]:
-        """Like `admit`, for a client outside AppSwitch."""
         return self.admit(outsider(address), rows, rule_prefix)
 
     def admit(

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import socket
 from collections.abc import Sequence
+from contextlib import suppress
 
 from appswitch.table.codec import pack, unpack
 
@@ -28,12 +29,10 @@ class RouterNotifier:
 
     def __call__(self, keys: Sequence[bytes]) -> None:
         """Report that these keys of services, or virtual IPs of claims, were written or deleted."""
-        try:
+        with suppress(OSError):  # there is no router, or it is busy and will compare later
             if self._socket is None:
                 self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC)
             self._socket.sendto(pack(keys if len(keys) <= MAX_KEYS else []), _FLAGS, self._path)
-        except OSError:
-            pass  # there is no router, or it is busy and will compare later
 
     def close(self) -> None:
         if self._socket is not None:

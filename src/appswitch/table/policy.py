@@ -151,13 +151,10 @@ class PolicyTable:
         """Update the owned names of a virtual IP, after the programs that validly claim it have changed."""
         if not (owners := self._read_entries(txn)):
             return
-        own_host = self._claims.own_name(txn)
-        parties = (
-            self.claimant("" if claim.host == own_host else claim.host, claim.uid)._replace(
-                name=claim.name, address=vip
-            )
-            for claim in admitted
-        )
+        own_host, parties = self._claims.own_name(txn), []
+        for claim in admitted:
+            user = self.claimant("" if claim.host == own_host else claim.host, claim.uid)
+            parties.append(user._replace(name=claim.name, address=vip))
         names = owners.names_to_hold(vip, parties)
         value = pack(names) if names else None
         if value != txn.get(_HELD_PREFIX + vip, db=self.database):

@@ -21,8 +21,8 @@ STANDBY = "standby"
 DRAINED = "drained"
 _KIND = re.compile(r"[a-z_-]{1,32}")
 
+#: A record's kind and key.
 RecordName = tuple[str, str]
-"""A record's kind and key."""
 
 
 class HostRecord(NamedTuple):

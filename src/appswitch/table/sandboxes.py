@@ -53,7 +53,7 @@ class SandboxTable:
         return sandbox.sandbox_at(self._with_prefix(_ADDRESS + address), address, viewer)
 
     def addresses(self, txn: Any) -> set[bytes]:
-        return {key[1:17] for key, _ in with_prefix(txn, self.database, _ADDRESS)}
+        return {key[1:17] for key, _ in with_prefix(txn, self.database, _ADDRESS)}  # 16 bytes follow the prefix
 
     def under(self, vip: bytes) -> list[Sandbox]:
         """Return the sandboxes with this virtual IP."""
@@ -74,7 +74,10 @@ class SandboxTable:
     def visible(
         self, client: Identity, container: Container | None, rows: Iterable[Service], destination: bytes
     ) -> list[Service]:
-        """Filter the rows at the client's own virtual IP to those that it reaches at `destination`, e.g. loopback."""
+        """Return the rows at the client's own virtual IP that it reaches by connecting to `destination`.
+
+        A `private` sandbox has a loopback of its own. In an `exclusive` one, the virtual IP too means only itself.
+        """
         by_vip = not addresses.is_loopback(destination) and destination != addresses.OWN_LINK
         if container is not None and container.private:
             client_box = self.of(container)

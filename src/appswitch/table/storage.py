@@ -13,7 +13,7 @@ import os
 import struct
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, TypeVar
 
 import lmdb
@@ -87,10 +87,8 @@ class TableStorage:
 
     def _set_waiting(self, waiting: bool) -> None:
         """Show other writers whether this one is waiting for the write lock."""
-        try:
+        with suppress(OSError):  # out of kernel memory: compete for the lock unannounced
             fcntl.fcntl(self._turns_fd, fcntl.F_OFD_SETLK, _SHARED if waiting else _UNLOCKED)
-        except OSError:
-            pass  # out of kernel memory: compete for the lock unannounced
 
     def _others_wait(self) -> bool:
         """Return whether another process, or another handle of this one, is waiting for the write lock."""

@@ -308,8 +308,7 @@ class Table:
         with self._env.begin() as txn:
             hosts = self._claims.hosts(txn)
             hosts |= {str(unpack(value)[0]) for value in txn.cursor(self._relays).iternext(keys=False)}
-            for value in one_of_each_host(txn.cursor(self._services), host_of_key):
-                hosts.add(read_service(value).host)
+            hosts |= {read_service(value).host for value in one_of_each_host(txn.cursor(self._services), host_of_key)}
         return (hosts | self.records.hosts()) - {""}
 
     def counts(self) -> Counter[str]:
@@ -361,7 +360,7 @@ class Table:
         gateways.put_publications(self.records, number, record)
 
     def delete_program(self, number: int) -> None:
-        """Delete a program's record and its remaining rows."""
+        """Delete a program's record and its rows. The last batch of rows goes in one transaction with the record."""
         gateways.put_publications(self.records, number, None)
         with self._env.begin() as txn:
             excess_keys = self._own_keys(number, txn)[BATCH_SIZE:]

@@ -28,7 +28,7 @@ from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing.results import Refuse
 from appswitch.relay import packets
 from appswitch.switch import logfile
-from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
+from appswitch.switch.fd_store import FdStore, StoredItem, drop, with_prefix
 from appswitch.switch.registry import ProgramEntry, entries_of
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot
@@ -57,11 +57,11 @@ class _LocalLink(SupervisorLink):
 
     def store(self, key: str, number: int, fds: list[int]) -> None:
         copies = [os.dup(fd) for fd in fds if fd >= 0]
-        _drop(self._fd_store, _WORKER_PREFIX + key)
+        drop(self._fd_store, _WORKER_PREFIX + key)
         self._fd_store[_WORKER_PREFIX + key] = StoredItem({"number": number}, copies)
 
     def forget(self, key: str) -> None:
-        _drop(self._fd_store, _WORKER_PREFIX + key)
+        drop(self._fd_store, _WORKER_PREFIX + key)
         self._on_forgotten(key)
 
 
@@ -133,10 +133,10 @@ class Standby(WorkerLoop):
         if not self._worker.programs:
             self._exit()
         self._events.unwatch(*self._devices.pop(program.number))
-        _drop(self._fd_store, f"program/{program.number}")
+        drop(self._fd_store, f"program/{program.number}")
         for key, item in with_prefix(self._fd_store, _WORKER_PREFIX).items():
             if item.document["number"] == program.number:
-                _drop(self._fd_store, _WORKER_PREFIX + key)
+                drop(self._fd_store, _WORKER_PREFIX + key)
 
     def _hand_over(self, listener: socket.socket) -> None:
         """Send the programs to a new switch while their calls wait. If it fails before COMMIT, keep serving them."""
@@ -167,11 +167,6 @@ def _remove_cgroup(cgroup_fd: int) -> None:
         if program_cgroup.remove(cgroup_fd):
             return
         time.sleep(0.002)
-
-
-def _drop(fd_store: FdStore, key: str) -> None:
-    for fd in fd_store.pop(key, StoredItem()).fds:
-        os.close(fd)
 
 
 def run(

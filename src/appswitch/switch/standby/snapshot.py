@@ -27,7 +27,7 @@ from appswitch.table.ends import read_ends
 from appswitch.table.store import Table
 from appswitch.trap import inheritance, waiting_calls
 
-#: Of a program's marks in the service table, these are kept: its health, its drain state and its egress gateways.
+#: Of the states (*marks*) that the service table has for a program, these are kept: health, drain and egress gateways.
 _KEPT_MARKS = CHECK, DRAIN, GATEWAY4, GATEWAY6
 
 
@@ -139,5 +139,4 @@ class Snapshot:
 
 
 def running(fd_store: FdStore) -> list[ProgramEntry]:
-    """Return the programs in the store that still have a process."""
     return [entry for entry in entries_of(fd_store) if not published_ports.has_exited(entry)]

@@ -3,6 +3,7 @@
 Each starts with a header that has the client's identity, authenticated by a key of the cluster (`ring`). Only after the
 header is verified and policy allows it does the program get the socket, with a `Note` of its virtual addresses. Replays
 are detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header.
+A listener's `row` is its entry in the service table.
 """
 
 from __future__ import annotations
@@ -43,7 +44,7 @@ QUEUE_TIMEOUT = 5.0
 MAX_HEADERLESS = 128
 #: The maximum number of connections that wait for space in one listener's queue. Further ones are reset.
 MAX_QUEUED = 128
-
+#: The maximum number of clients whose admission is cached for one listener.
 _MAX_ADMITTED = 1024
 
 
@@ -51,9 +52,8 @@ class Arrivals:
     """The connections from other hosts that one worker has accepted, but not yet delivered."""
 
     def __init__(self) -> None:
-        self.headers = HeaderReader(
-            min(MAX_WAITING, resource.getrlimit(resource.RLIMIT_NOFILE)[0] // 8), MAX_HEADERLESS
-        )
+        max_fds, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
+        self.headers = HeaderReader(min(MAX_WAITING, max_fds // 8), MAX_HEADERLESS)
         #: The number of connections that wait for queue space, by their listener's cookie.
         self._queued: dict[int, int] = {}
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
@@ -155,7 +155,6 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
 
 
 def _reject_unidentified(worker: Worker, listener: Listener, sock: _socket.socket, address: tuple[str, int]) -> None:
-    """Reset and count a connection that has no identity and cannot have one."""
     worker.counters.add("strangers")
     reset(sock)
     service = listener.row.name or show(listener.row.vip, listener.row.port)
@@ -178,7 +177,8 @@ def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version:
     if len(listener.admitted) >= _MAX_ADMITTED:
         listener.admitted.clear()
     key = pattern(ring, client, server, port, tags, instance, epoch, sender, party)
-    listener.admitted[key] = Admitted(header, listener.row, version, int.from_bytes(pack(source)[-4:]) if source else 0)
+    source_number = int.from_bytes(pack(source)[-4:]) if source else 0  # 0 means any address
+    listener.admitted[key] = Admitted(header, listener.row, version, source_number)
 
 
 def _try_deliver(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:

@@ -1,7 +1,7 @@
 """Decides where a container's listener is opened in its *sandbox*, and which clients it admits there.
 
 A sandbox is the network namespace that the container engine (Docker, Kubernetes) made, as the service table records it.
-A `row` describes one listener of the container.
+A `row` describes one listener of the container: `bound` is the address that it gave to bind(), `vip` its virtual IP.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ def addresses_to_bind(container: Container, row: Service) -> list[PublishedSocke
     Loopback there is included, because `kubectl port-forward` and containers under runc use it. A pod's port is bound
     even if it is closed to clients, for the kubelet's probes.
     """
-    if row.state == DOWN or row.bound == OWN_LINK:
+    if row.state == DOWN or row.bound == OWN_LINK:  # that link-local address is on our device, not the engine's
         return []
     is_open = container.is_port_open(row.port, "tcp", row.tags) or container.in_pod
     if is_loopback(row.bound):
         addresses = [unpack(row.bound)]
     elif not is_any(row.bound) and row.bound != row.vip:
         addresses = [unpack(row.bound)] if is_open else []
-    else:
+    else:  # the wildcard or the virtual IP
         addresses = [ANY4, ANY6] if row.dual and is_any(row.bound) else [ANY4 if is_v4(row.bound) else ANY6]
         if not is_open:
-            addresses = [_LOOPBACK[address] for address in addresses if is_any(row.bound)]
+            addresses = [_LOOPBACK[address] for address in addresses] if is_any(row.bound) else []
     return [PublishedSocket(address, row.port, row.port) for address in addresses]
 
 

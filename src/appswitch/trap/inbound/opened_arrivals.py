@@ -2,6 +2,7 @@
 
 The supervisor binds such a port and listens. Every worker with a program that opened it accepts there, for all names.
 No data is consumed, so the program reads the whole request. A client that cannot be delivered gets an HTTP error.
+A `row` describes a listener, and a `Note` has the virtual addresses that its program will see.
 """
 
 from __future__ import annotations
@@ -109,7 +110,7 @@ class OpenedPorts:
             sock.close()
             return
         client = _Client(sock, pack(address), port, view(fd).getsockname()[1])
-        if not self._peek(client, 0):
+        if not self._peek(client, events=0):
             self._enter(self._reading, client, self._close)
             client.handle = self._events.watch(sock.fileno(), lambda events: self._peek(client, events), _MORE_DATA)
 
@@ -196,9 +197,9 @@ class OpenedPorts:
             self._refuse(client, opening_http.denied(name))
             return
         full = self._deliver(client, allowed)
-        if full is None:
+        if full is None:  # delivered
             self._leave(client)
-        elif not full:
+        elif not full:  # no listener is open
             self._refuse(client, opening_http.not_listening(name, (target.opening.port for target in names[name])))
         else:
             if client not in self._queued:
@@ -216,7 +217,8 @@ class OpenedPorts:
         reset_on_close(client.sock)  # accept() undoes this
         while ordered := balancer.order_for(opening.best_listeners(rows, client.address), client.address):
             balancer.count(ordered)
-            if (full := deliver(self._worker, client.sock, client.address, ordered, note_for)) != []:
+            full = deliver(self._worker, client.sock, client.address, ordered, note_for)
+            if full is None or full:  # otherwise all of these have closed, so try the next best
                 return full
             rows = [row for row in rows if row not in ordered]
         return []

@@ -42,8 +42,8 @@ log = logging.getLogger("appswitch.worker")
 
 _BACKLOG = 1024
 
+#: An accepted socket, with the client's address and port.
 AcceptedClient = tuple[_socket.socket, str, int]
-"""An accepted socket, with the client's address and port."""
 
 
 @dataclass(slots=True, eq=False)
@@ -70,10 +70,8 @@ class PublishedPort:
 
 
 class PublishedPorts:
-    """The published ports of one worker's programs."""
-
     def __init__(self) -> None:
-        #: By virtual IP, address and `engine_program`.
+        #: By virtual IP, `endpoint` and `engine_program`.
         self._ports: dict[tuple[bytes, PublishedSocket, int], PublishedPort] = {}
 
     def publish(self, worker: Worker, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
@@ -81,11 +79,11 @@ class PublishedPorts:
         for endpoint, fd in ports.items():
             published = self._ports.get((program.identity.vip, endpoint, 0))
             if published is None:
-                published = self._add(worker, PublishedPort(endpoint, program.identity.vip, view(fd), 0))
+                published = self._add(worker, PublishedPort(endpoint, program.identity.vip, view(fd), engine_program=0))
             else:
                 os.close(fd)
             published.programs.add(program.number)
-            published.table_version = -1
+            published.table_version = -1  # discards the cached backends
             self._update_listening(worker, published)
         if program.engine is not None:
             for row in worker.table.services(program.number, TCP):
@@ -153,7 +151,7 @@ class PublishedPorts:
         if any(worker.listeners.get(row.cookie) for row in backends):
             if self._listen(published) and published.held is None:
                 published.acceptor.start()
-                worker.listeners.sweep_continuously = True
+                worker.listeners.sweep_continuously = True  # to notice promptly when a listener closes
             return
         if published.engine_program:
             self._close(worker, published)
@@ -169,7 +167,6 @@ class PublishedPorts:
             self._listen(published)
 
     def _backends(self, worker: Worker, published: PublishedPort) -> list[Service]:
-        """Return the listeners that may get this port's connections."""
         version = worker.table.version()
         if version != published.table_version:
             rows, _ = worker.table.lookup(published.vip, published.endpoint.port)
@@ -223,17 +220,18 @@ class PublishedPorts:
 
         def note_for(row: Service) -> Note:
             if container is None:
-                return Note(INGRESS, client, port, server_address(row, client), row.port)
-            return Note(INGRESS, client, port, engine_ports.local_address(container, row, sock, client), row.port)
+                local = server_address(row, client)
+            else:
+                local = engine_ports.local_address(container, row, sock, client)
+            return Note(INGRESS, client, port, local, row.port)
 
         full = deliver(worker, sock, client, ordered, note_for)
-        if full is None:
+        if full is None:  # delivered
             return True
         if full:
             published.held = accepted
-            published.held_for = next(
-                ((row, note_for(row)) for row in full[::-1] if worker.listeners.get(row.cookie)), None
-            )
+            ours = [row for row in full if worker.listeners.get(row.cookie)]
+            published.held_for = (ours[-1], note_for(ours[-1])) if ours else None
             self._unwatch(worker, published)
             worker.backlog_waiters.wait(full[0].cookie, lambda: self._retry_held(worker, published))
             return False
@@ -243,7 +241,6 @@ class PublishedPorts:
         return True
 
     def _retry_held(self, worker: Worker, published: PublishedPort) -> None:
-        """Retry the held connection, and resume accepting if it is delivered."""
         if not published.programs:
             return  # the port was released meanwhile
         if published.held is not None:
@@ -279,7 +276,6 @@ def _container(worker: Worker, published: PublishedPort) -> Container | None:
 
 
 def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
-    """Return whether this listener takes the port's connections."""
     if not published.engine_program:
         return row.state in OPEN and published.endpoint.is_for(row) and _publishes(worker, row.program, published)
     container = _container(worker, published)

@@ -4,7 +4,7 @@ In a cluster the supervisor holds copies of the socket and of its replay windows
 connections wait in the kernel's queue while a worker is replaced, and the successor keeps the *epoch*, the random value
 that each header must contain. A new epoch would reject the headers that are in flight.
 
-A listener's `row` is its entry in the service table, and `real` the descriptor of its real port, or -1.
+A listener's `row` is its entry in the service table. `row.real` is its real port's address and number, or ("", 0).
 """
 
 from __future__ import annotations
@@ -49,8 +49,9 @@ class RealPorts:
             self._begin_epoch(listener)
 
     def _needs_port(self, row: Service) -> bool:
-        """Return whether a row needs a real port. In a cluster even loopback does: its virtual IP may span hosts."""
-        return not row.alone and bool(self.hosts.node.host or not row.own_only)
+        """In a cluster even a loopback listener (`own_only`) needs one, because its virtual IP may span hosts."""
+        has_identity = not row.alone
+        return has_identity and bool(self.hosts.node.host or not row.own_only)
 
     def _begin_epoch(self, listener: Listener) -> None:
         """Start a new epoch, which invalidates all earlier headers for this listener."""
@@ -69,11 +70,8 @@ class RealPorts:
     def resume(self, listener: Listener) -> None:
         """Watch an inherited port, or reopen it if other hosts can no longer reach it there."""
         windows = listener.windows
-        if (
-            isinstance(windows, PersistentWindows)
-            and windows.epoch == listener.row.epoch
-            and self._is_current(listener)
-        ):
+        epoch = listener.row.epoch
+        if isinstance(windows, PersistentWindows) and windows.epoch == epoch and self._is_current(listener):
             windows.close_fd()
             self._watch(listener)
         else:
@@ -122,9 +120,9 @@ class RealPorts:
     def _move_into_tunnel(self, listener: Listener) -> bool:
         """Move to a port in the cluster's WireGuard tunnel, if possible. The old port accepts for a while."""
         node, row, windows = self.hosts.node, listener.row, listener.windows
-        if not (
-            isinstance(windows, PersistentWindows) and listener.real_port_fd >= 0 and enters_tunnel(node, row.real[0])
-        ):
+        if not isinstance(windows, PersistentWindows) or listener.real_port_fd < 0:
+            return False
+        if not enters_tunnel(node, row.real[0]):
             return False
         if (opened := listen(node, listener.family)) is None:
             return False

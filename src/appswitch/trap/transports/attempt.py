@@ -35,15 +35,9 @@ from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
 
 #: The SOL_SOCKET options that are copied to a replacement if they are non-zero. Any socket supports them natively.
-_COPIED_OPTIONS = tuple(
-    (name, size, bytes(size))
-    for name, size in (
-        (socket.SO_KEEPALIVE, 4),
-        (socket.SO_LINGER, 8),
-        (socket.SO_RCVTIMEO, 16),
-        (socket.SO_SNDTIMEO, 16),
-    )
-)
+_OPTION_SIZES = {socket.SO_KEEPALIVE: 4, socket.SO_LINGER: 8, socket.SO_RCVTIMEO: 16, socket.SO_SNDTIMEO: 16}
+#: Each one's name, size in bytes, and value when it is not set.
+_COPIED_OPTIONS = tuple((name, size, bytes(size)) for name, size in _OPTION_SIZES.items())
 
 _TCP_CLOSE, _TCP_LISTEN = 7, 10  # linux/tcp_states.h
 _INET, _INET6 = int(socket.AF_INET), int(socket.AF_INET6)
@@ -77,8 +71,8 @@ class Attempt:
         self.window: bytes | None = None  # the SO_RCVBUF of the server's listener, if it has set one
         #: The socket on which the worker's C fast path has started a remote connect, and the unsent rest of the header.
         self.started_remote: tuple[_socket.socket, bytes] | None = None
-        self.flags = -1
-        self._description = b""
+        self.flags = -1  # until `open_flags` has read them
+        self._description = b""  # the descriptor's /proc/PID/fdinfo
         self.registered: list[tuple[int, epoll.EpollItem]] = []
         self._options_to_copy: list[tuple[int, bytes]] | None = None
 
@@ -155,7 +149,7 @@ class Attempt:
         return False
 
     def options(self) -> Options:
-        """Return the trapped options that the program has set on its socket."""
+        """Return the options that the program has set on its socket by trapped setsockopt() calls."""
         if self.previous_end is not None:
             return dict(self.previous_end.options)
         return self.program.touched_options(self.cookie, self.sock)

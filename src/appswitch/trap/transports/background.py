@@ -136,7 +136,7 @@ class BackgroundConnect(DetachedConnect):
                 attempt.exchange(sock)
             except OSError:
                 # A signal can cancel the call after the descriptor was replaced. The connect then continues.
-                if (fd := finder.copy(lambda: False)) < 0:
+                if (fd := finder.copy(may_exist=lambda: False)) < 0:
                     raise
                 os.close(fd)
             on_failure.pop_all()
@@ -316,7 +316,9 @@ class BackgroundConnect(DetachedConnect):
         self.worker.events.unwatch(self._peer, self._handle)
         self._peer.close()
         if self._real is not None:
-            (tcp.reset if reset else _socket.socket.close)(self._real)
+            if reset:
+                tcp.reset_on_close(self._real)
+            self._real.close()
             self._real = None
 
 

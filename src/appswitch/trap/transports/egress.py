@@ -1,6 +1,7 @@
 """Connects to an address outside AppSwitch, with a socket of the host's network.
 
-For a container, the socket is made in the network namespace that its *engine* (Docker, Kubernetes) gave it.
+For a container, the socket is made in the network namespace that its *engine* (Docker, Kubernetes) gave it. An
+`Attempt` is the trapped connect(), and a `Flow` is its record for `appswitch flows`.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ from appswitch.trap.worker import Worker
 
 #: The events of a socket whose connect() has finished.
 CONNECTED = select.EPOLLOUT | select.EPOLLERR
-_CLOSED_PORT = 0
+_CLOSED_PORT = 0  # nothing can listen there
 _SCOPE_OFFSET = 24  # the offset of the scope id in a struct sockaddr_in6
 
 

@@ -33,7 +33,8 @@ from appswitch.trap.worker import Worker
 def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) -> None:
     """Give the caller a Unix socket that looks like it is connecting, and leave the call blocked or answer EINPROGRESS.
 
-    If it must stay TCP, a non-blocking connect() succeeds while its connection waits; `retry` restarts a blocking one.
+    If the socket must stay TCP, a non-blocking connect() succeeds at once, and its connection is queued later. A
+    blocking one is parked, and `retry` restarts it.
     """
     worker = attempt.worker
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)

@@ -39,6 +39,7 @@ class GatewayConnect(GatewayDialer):
         gateways = worker.egress_gateways.order(
             decision.gateways, program.number, program.identity.vip, destination, worker.hosts.silent()
         )
+        # The dialer takes each gateway as a `row`: an instance of a service at the destination's address.
         super().__init__(worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
         self._connect, self._worker, self._flow, self._flow_started_at = connect, worker, flow, started_at
         self._sock: _socket.socket | None = None

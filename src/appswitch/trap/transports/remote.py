@@ -2,9 +2,9 @@
 
 A socket of this host's network replaces the caller's. It first sends a header with the client's identity, and the
 program's data then goes directly to the other host. If an instance fails, a `dialer` connects the same socket to the
-next one, even after the program has received it. An `End` is the worker's record of that socket, and a `Reach` is the
-routing decision. The *compiled core* is the worker's C fast path, which starts common connects and leaves the difficult
-ones to this file.
+next one, even after the program has received it; `dialer.more` says that one is left. An `End` is the worker's record
+of that socket, a `Note` has its virtual addresses, and a `Reach` is the routing decision. The *compiled core* is the
+worker's C fast path, which starts common connects and leaves the difficult ones to this file.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
         if failed:
             attempt.restore_options(options)
             raise Failure(dialer.code)
-        if dialer.unsent:
+        if dialer.unsent:  # the rest of the header must be sent before the program may write
             attempt.restore_options(options)
             _BackgroundDial(BackgroundConnect.begin(attempt, note), dialer, _duplicate(dialer, new))
             return
@@ -195,10 +195,8 @@ def _track(worker: Worker, handshake: Handshake) -> RemoteConnect:
         dialer.mark_recorded(0)
     if dialer.more:
         netns = procfs.network_namespace(handshake.process) or namespace.of_socket(program.diag.fileno())
-        finder = SocketFinder(
-            netns, handshake.inode, *((pid, as_int(call.a0)) for pid in (handshake.process, call.tid))
-        )
-        worker.remote_connects.add(end.cookie, dialer, finder.copy)
+        hints = [(pid, as_int(call.a0)) for pid in (handshake.process, call.tid)]
+        worker.remote_connects.add(end.cookie, dialer, SocketFinder(netns, handshake.inode, *hints).copy)
     return dialer
 
 
