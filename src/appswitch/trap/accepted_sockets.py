@@ -43,7 +43,7 @@ class AcceptedSockets:
             epoll.add(program.accepted, fd, select.EPOLLONESHOT, cookie)
 
     def resume(self, program: TrappedProgram, fd: int) -> None:
-        """Take ownership of the program's epoll."""
+        """Take ownership of the program's epoll, and link to its fdinfo, which lists each socket's SO_COOKIE."""
         program.accepted = self._epolls[program.number] = fd
         link = self._link(program.number)
         with suppress(OSError):  # the disk is full

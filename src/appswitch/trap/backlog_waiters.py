@@ -49,6 +49,7 @@ class BacklogWaiters:
             self._events.call_at(0.0, lambda: self._run_waiter(cookie))
 
     def _run_waiter(self, cookie: int, key: int | None = None) -> None:
+        """Run the waiter with this key unless it has already run. Without a key, run the oldest."""
         waiting = self._waiting.get(cookie)
         if waiting is None:
             return

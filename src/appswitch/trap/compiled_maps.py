@@ -23,7 +23,7 @@ class CompiledMaps:
         self._table, self._pending = table, pending
         self.updated: Callable[[], object] = lambda: None
         self._watcher: changes.Watcher | None = None
-        self._waiting: dict[WaitingCall, int] = {}
+        self._waiting: dict[WaitingCall, int] = {}  # each unanswered call, with the table version that it waits for
 
     def watch(self) -> None:
         if self._watcher is None:
@@ -40,7 +40,7 @@ class CompiledMaps:
         waiting = self._pending.park(program, call)
         self._waiting[waiting] = version
         waiting.at_end(partial(self._waiting.pop, waiting))
-        waiting.until(time.monotonic() + compiled.TIMEOUT, 0)
+        waiting.until(time.monotonic() + compiled.TIMEOUT, on_timeout=0)  # errno 0: listen() succeeds anyway
         changes.wake(directory, compiled.REQUEST)
 
     def _on_done(self, watcher: changes.Watcher, _events: int) -> None:

@@ -38,7 +38,6 @@ def unavailable_reason() -> str | None:
 
 
 def document() -> dict[str, object]:
-    """Return the core's status for JSON output."""
     return {"compiled": unavailable_reason() is None, "reason": unavailable_reason()}
 
 

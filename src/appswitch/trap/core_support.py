@@ -194,6 +194,7 @@ def verify(layout: str, support: ModuleType) -> None:
 
 
 def _mismatches(owner: object, entries: list[str]) -> Iterator[str]:
+    """Yield the differences between a class and the entries on its line of the layout."""
     fields = getattr(owner, "_fields", ())
     wanted = {name: index for name, _, index in (entry.partition("=") for entry in entries) if name != _ALL_FIELDS}
     present = {*dir(owner), *_assigned(owner)}

@@ -1,6 +1,7 @@
 """Caches where programs' connects go: the routing decision for an address, and the order of a service's instances.
 
-A `Reach` is the decision to connect to a service. The worker's C extension (native/) reads both caches.
+A `Reach` is the decision to connect to a service, and `rows` are its instances in the service table. The worker's
+C extension (native/) reads both caches.
 """
 
 from __future__ import annotations
@@ -44,12 +45,13 @@ class Decisions:
         version = self._table.version()
         key = (program.number, destination, port)
         if (cached := self._known.get(key)) is not None:
-            valid_at_version, decision, (addresses, virtual) = cached
+            valid_at_version, decision, dependencies = cached
+            addresses, virtual = dependencies
             if virtual is None or virtual == (destination in self._routes.virtual):
                 if valid_at_version == version:
                     return decision
                 if addresses is not None and max(map(self._table.generation, addresses)) <= valid_at_version:
-                    self._known[key] = version, decision, cached[2]
+                    self._known[key] = version, decision, dependencies
                     return decision
         container = None if program.engine is None else program.engine.container
         caller = Caller(program.identity, program.options.egress, container)
@@ -108,6 +110,6 @@ class ProgramBalancer(Balancer):
                 self._rotations.clear()
             turns, service = balance.period(rows), (rows[0].vip, rows[0].port)
             if turns * len(rows) > _MAX_ROWS or any((row.vip, row.port) != service for row in rows):
-                turns = 0
+                turns = 0  # cache no orders
             self._rotations[key] = Rotation(reach, service, [None] * turns, any(":" in row.real[0] for row in ordered))
         return self._rotations[key]

@@ -14,7 +14,7 @@ from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.model.containers.container import Container
 from appswitch.model.exposure import PublishedSocket
 
-#: The engines' namespaces by cookie, with one entry for each program. Their sockets count as the host's (`namespaces`).
+#: The engines' namespaces by SO_NETNS_COOKIE, with an entry for each program. Their sockets count as the host's.
 by_cookie: dict[bytes, list[EngineNetwork]] = {}
 
 
@@ -34,7 +34,6 @@ class EngineNetwork:
         by_cookie.setdefault(self._cookie, []).append(self)
 
     def entered(self) -> AbstractContextManager[None]:
-        """Return a context manager that runs its block inside the namespace."""
         return other_namespace.of_socket(self.diag.fileno())
 
     def bind(self, endpoint: PublishedSocket) -> int:
@@ -57,7 +56,7 @@ class EngineNetwork:
 
 
 def tcp_cookies() -> set[int]:
-    """Return the cookies of the TCP sockets in all engines' namespaces."""
+    """Return the SO_COOKIEs of the TCP sockets in all engines' namespaces."""
     cookies: set[int] = set()
     for first, *_ in by_cookie.values():
         with suppress(OSError):

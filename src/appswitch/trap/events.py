@@ -41,8 +41,6 @@ class Events(Timers):
         self.alarm = timerfd.create()
         self._idle, self._watchdog_running = True, False
 
-    # descriptors ------------------------------------------------------------------------------------
-
     def add_listener(self, fd: int) -> None:
         """Watch a seccomp listener, or a descriptor that the C extension serves. Its handle is its own number."""
         self._epoll.register(fd, select.EPOLLIN)
@@ -98,11 +96,9 @@ class Events(Timers):
         except FileNotFoundError:
             epoll.add(self._epoll.fileno(), number, events, handle)
 
-    # the loop ---------------------------------------------------------------------------------------
-
     def wait(self) -> list[tuple[int, int]]:
         """Wait for events, and run due timers and callbacks. Returns all events, also those without a callback."""
-        ready = self._epoll.poll(self._serve_timers() if self._timers else None, 64)
+        ready = self._epoll.poll(self._serve_timers() if self._timers else None, 64)  # at most 64 events
         if self._idle and ready:
             self._on_activity()
         for handle, events in ready:

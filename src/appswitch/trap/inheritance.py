@@ -38,5 +38,5 @@ def read(fd: int) -> tuple[list[End], list[int]]:
     ends = []
     for cookie, program, kind, family, server, names, closed in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
-        ends.append(End(cookie, program, kind, family, server, local, peer, not server, closed))
+        ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
     return ends, threads

@@ -20,6 +20,7 @@ from appswitch.table.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
 
+#: Options that accepted sockets inherit, as (level, name, size in bytes). All zeros is their default.
 _INHERITED = (
     (SOL_SOCKET, socket.SO_KEEPALIVE, 4),
     (SOL_SOCKET, socket.SO_LINGER, 8),
@@ -38,7 +39,7 @@ _COMPARED = {
 }
 RECEIVE_BUFFER = (SOL_SOCKET, SO_RCVBUF)
 #: The buffer options, each with its bit in SO_BUF_LOCK.
-_BUFFERS = {(SOL_SOCKET, SO_SNDBUF): 1, RECEIVE_BUFFER: 2}
+BUFFER_LOCKS = {(SOL_SOCKET, SO_SNDBUF): 1, RECEIVE_BUFFER: 2}
 
 
 def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]:
@@ -53,7 +54,7 @@ def take_inherited(sock: View, options: Options) -> list[tuple[int, int, bytes]]
 
 def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
     """Save an option that the program has set successfully after listen()."""
-    if listener.native >= 0 and (key in _COMPARED or key in _BUFFERS):
+    if listener.native >= 0 and (key in _COMPARED or key in BUFFER_LOCKS):
         apply_options(view(listener.native), {key: value})
 
 
@@ -66,7 +67,7 @@ def recover(listener: Listener) -> None:
         defaults = read_options(new, _COMPARED)
     options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
     locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
-    options |= read_options(native, (key for key, bit in _BUFFERS.items() if locks & bit))
+    options |= read_options(native, (key for key, bit in BUFFER_LOCKS.items() if locks & bit))
     listener.inherited = take_inherited(native, options)
     listener.options = options
     publish_window(listener.cookie, options)

@@ -185,7 +185,7 @@ class Listeners:
         self._count_by_user[listener.row.uid] += 1
 
     def mark_replacement(self, listener: Listener, old_cookie: int) -> None:
-        """Note that a listener replaces one that was shut down."""
+        """Note that a listener replaces the shut-down one with `old_cookie`."""
         listener.replaced_cookie = old_cookie
         self._natives[old_cookie] = listener
 
@@ -254,7 +254,6 @@ class Listeners:
             self.reserved_ports.forget(key_of(listener.cookie), listener.program, listener.name[1])
 
     def _drop_in_batches(self, listeners: Iterable[Listener]) -> None:
-        """Drop any number of listeners in batches, so that calls are answered meanwhile."""
         self._closed |= {listener.cookie: listener for listener in listeners}
         if self._closed and not self._dropping:
             self._drop_batch()
@@ -329,7 +328,6 @@ class Listeners:
             self.sweep_soon()  # only a sweep tells other hosts that a running program has closed a listener
 
     def _forget_closed(self) -> None:
-        """Drop the listeners that their programs have closed."""
         try:
             live = self.live()
         except OSError:  # the next sweep retries
@@ -338,7 +336,8 @@ class Listeners:
             del self._guests[guest.cookie]
             self.accepting.unwatch(guest)
         closed = [listener for cookie, listener in self._by_cookie.items() if cookie not in live]
-        self._withdraw(*(listener for cookie, listener in self._by_cookie.items() if live.get(cookie) is False))
+        shut_down = [listener for cookie, listener in self._by_cookie.items() if live.get(cookie) is False]
+        self._withdraw(*shut_down)
         self._drop_in_batches(closed)
         self._sweep_threshold = 2 * (len(self._by_cookie) - len(self._closed)) + _SWEEP_THRESHOLD
         self._swept_at = time.monotonic()

@@ -34,8 +34,9 @@ class EndSweep:
         for number in ends:
             self._checked.setdefault(number, set())
         busy = {number for number, previous in self._checked.items() if len(ends[number] - previous) >= MIN_NEW_ENDS}
-        chosen = busy | set([number for number in self._checked if number not in busy][:1])
-        for number in chosen:
+        longest_unlisted = [number for number in self._checked if number not in busy][:1]
+        chosen = busy.union(longest_unlisted)
+        for number in chosen:  # move them to the end
             del self._checked[number]
             self._checked[number] = ends[number]
         return chosen
@@ -61,9 +62,10 @@ class LiveEnds:
         if UNIX in kinds:
             live |= sock_diag.unix_cookies(self._diag)
         by_program: dict[int, set[int]] = {number: set() for kind, number in owners if kind == TCP}
-        for end in ends if by_program else ():
-            if end.kind == TCP:
-                by_program[end.program].add(end.cookie)
+        if by_program:
+            for end in ends:
+                if end.kind == TCP:
+                    by_program[end.program].add(end.cookie)
         attached = {number: tcp_ends for number, tcp_ends in by_program.items() if number in self._programs}
         chosen = self._sweep.choose(attached)
         for number, tcp_ends in by_program.items():

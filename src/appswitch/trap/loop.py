@@ -85,7 +85,7 @@ class WorkerLoop:
     def __init__(self, supervisor: SupervisorLink, settings: WorkerSettings) -> None:
         self._supervisor = supervisor
         reactions = ListenerReactions()
-        self._ingress, self._arrivals = reactions.published, reactions.arrivals
+        self._published, self._arrivals = reactions.published, reactions.arrivals
         if core.unavailable_reason() is None:
             from appswitch.trap import _core
 
@@ -114,17 +114,15 @@ class WorkerLoop:
             if end.server and end.kind == TCP:
                 self._accepted_before.setdefault(end.program, []).append(end.cookie)
 
-    def exit_on(self, fd: int) -> None:
-        """Exit as soon as this descriptor is readable."""
-        self._events.watch(fd, lambda _: self._exit())
-
     def _exit(self) -> NoReturn:
         for connect in list(self._worker.background.values()):
             self._events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
-        self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._ingress, self._opened)
+        self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._published, self._opened)
         os._exit(0)
 
-    def run(self) -> NoReturn:
+    def run(self, terminated: int) -> NoReturn:
+        """Serve until the descriptor `terminated` is readable, or the supervisor is gone."""
+        self._events.watch(terminated, lambda _: self._exit())
         self._events.watch(self._supervisor.fileno(), self._on_message)
         self._supervisor.send(messages.Alarm([self._events.alarm]))
         self._idle.programs_changed()
@@ -242,12 +240,12 @@ class WorkerLoop:
         return (KernelGenerator if options.generator == KERNEL else SeccompGenerator)(message.listener)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
-        """Start a program's health checks, and publish its ports."""
+        """Start a program's health checks, and accept on its ports: those of `--open` (`by_host`), and the others."""
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
         ports = dict(zip(message.places, message.ports, strict=True))
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
             self._opened.add(program.number, endpoint, ports.pop(endpoint))
-        self._ingress.publish(self._worker, program, ports)
+        self._published.publish(self._worker, program, ports)
 
     def _recover(self, program: TrappedProgram) -> None:
         """Restore a program's listeners and connections after the previous worker died, and restart its open calls."""
@@ -287,7 +285,7 @@ class WorkerLoop:
             self._supervisor.forget(inheritance.key_of(program.number))
 
     def _restart_calls(self, tids: list[int]) -> None:
-        """Make threads repeat their trapped calls. A thread that was answered and has moved on is skipped."""
+        """Make threads repeat their trapped calls, by attaching ptrace briefly. Those that moved on are skipped."""
         remaining = [tid for tid in tids if procfs.system_call(tid) in _TRAPPED and ptrace.interrupt(tid)]
         deadline = time.monotonic() + _RESTART_TIMEOUT
         while (remaining := [tid for tid in remaining if not ptrace.release(tid)]) and time.monotonic() < deadline:
@@ -336,7 +334,7 @@ class WorkerLoop:
         self._monitor.detach(program)
         self._kernel.detach(program)
         self._worker.forget_program(program)
-        self._ingress.forget(self._worker, program)
+        self._published.forget(self._worker, program)
         self._opened.forget(program.number)
         program.close()
         self._idle.programs_changed()
@@ -356,8 +354,7 @@ def run(control: socket.socket, settings: WorkerSettings) -> NoReturn:
     terminated = signalfd.block_all(signal.SIGTERM)
     priority.raise_priority()  # programs wait for the worker, which competes with busy processes
     loop = WorkerLoop(SupervisorLink(control), settings)
-    loop.exit_on(terminated)
     # The fast path creates no reference cycles, so collect rarely, and skip the objects that exist now.
     gc.freeze()
     gc.set_threshold(100_000, 50, 50)
-    loop.run()
+    loop.run(terminated)

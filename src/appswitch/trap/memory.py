@@ -31,19 +31,16 @@ MANY_ENDS, FIRST_SWEEP_DELAY, _MAX_SWEEP_DELAY = 8192, 10.0, 600.0
 
 
 def first_low(limits: Iterable[Headroom]) -> Headroom | None:
-    """Return the first memory limit that has too little free space, or None."""
     low = (room for room in limits if room.available < min(room.limit // _RESERVE_DIVISOR, _MAX_RESERVE))
     return next(low, None)
 
 
 class MemoryMonitor:
-    """Checks whether this process is running out of memory."""
-
     __slots__ = ("_groups", "_logged_at", "_low", "_until")
 
     def __init__(self) -> None:
-        self._groups: list[str] | None = None
-        self._low, self._until = False, 0.0
+        self._groups: list[str] | None = None  # this process's cgroups, once they are read
+        self._low, self._until = False, 0.0  # the last result, and when it expires
         self._logged_at = -_LOG_INTERVAL
 
     def is_low(self) -> bool:

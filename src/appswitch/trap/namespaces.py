@@ -54,7 +54,6 @@ def is_of_host(sock: View) -> bool:
 
 
 def is_in_switch_namespace(sock: View) -> bool:
-    """Return whether the socket was created in the switch's own namespace."""
     return namespace_of(sock) == _host_namespace()
 
 

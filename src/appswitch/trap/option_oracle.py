@@ -14,7 +14,6 @@ from typing import Final
 
 from appswitch.linux.sockopt import TCP_ULP
 
-#: The maximum size of an option's value.
 MAX_OPTION_SIZE = 1024
 #: Whether these TCP options can be set also depends on the host's modules and rules, so they are not cached.
 _UNCACHEABLE = (TCP_CONGESTION, TCP_ULP)
@@ -26,6 +25,7 @@ class OptionOracle:
     """Holds reference sockets on this host's loopback, one connected and one listening for each family."""
 
     def __init__(self) -> None:
+        #: By (family, listening): the reference socket, followed by its peer if it is connected.
         self._sockets: dict[tuple[int, bool], tuple[socket.socket, ...]] = {}
         self._answers: Final[dict[tuple[int, bool, int, int, bytes, int], bytes]] = {}
 

@@ -78,14 +78,16 @@ class ProgramOptions:
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
+        decoded: dict[str, Any] = {
+            "wait_for": tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"]),
+            "expose": tuple(Exposure(*item) for item in message["expose"]),
+            "publish": tuple(GatewayPort(*item) for item in message.get("publish", ())),
+            "at": tuple(message.get("at", ())),
+            "open": tuple(Opening(*item) for item in message.get("open", ())),
+        }
         if message.get("health"):
-            message = message | {"health": Check(*message["health"])}
-        waits = tuple(WaitFor(name, port, bytes.fromhex(vip)) for name, port, vip in message["wait_for"])
-        expose = tuple(Exposure(*item) for item in message["expose"])
-        publish = tuple(GatewayPort(*item) for item in message.get("publish", ()))
-        message = message | {"publish": publish, "at": tuple(message.get("at", ()))}
-        opened = tuple(Opening(*item) for item in message.get("open", ()))
-        return cls(**(message | {"wait_for": waits, "expose": expose, "open": opened}))
+            decoded["health"] = Check(*message["health"])
+        return cls(**(message | decoded))
 
 
 @dataclass(frozen=True, slots=True)
@@ -93,6 +95,7 @@ class WorkerSettings:
     """The settings of one worker. Its files are below the run directory, which is also its working directory.
 
     `listeners_per_user` does not apply to root or the switch's owner. A worker that is `on_demand` exits when idle.
+    The properties are paths: `ends` records connected sockets, `turns` round-robin positions, `pending` open calls.
     """
 
     run_dir: str
@@ -116,7 +119,6 @@ class WorkerSettings:
 
     @property
     def others_ends(self) -> list[str]:
-        """The paths of the files in which the other workers record their programs' connected sockets."""
         return [f"{self.run_dir}/state/ends-{index}" for index in range(self.workers) if index != self.index]
 
     @property

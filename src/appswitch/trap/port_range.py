@@ -49,7 +49,7 @@ def open_range(socket_fd: int) -> int:
 
 
 def bounds(file: int, sock: View, narrowed: bool) -> tuple[int, int]:
-    """Return the first and last port for this socket. `narrowed` means that IP_LOCAL_PORT_RANGE was set on it."""
+    """Return the first and last port. `file` is from `open_range`; `narrowed` says that IP_LOCAL_PORT_RANGE is set."""
     first, last = map(int, os.pread(file, 64, 0).split())
     if narrowed:
         raw: bytes = sock.getsockopt(*LOCAL_PORT_RANGE, 4)

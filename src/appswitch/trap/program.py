@@ -144,7 +144,6 @@ class TrappedProgram:
             sock.close()
 
     def forget_threads(self) -> None:
-        """Close the cached descriptors of the program's threads."""
         for fd in (*self._pidfds.values(), *self._fdinfo.values()):
             os.close(fd)
         self._pidfds.clear()

@@ -29,8 +29,8 @@ _BATCH = 64
 _ITEM = struct.Struct("=IB16sH16sHQ")
 _DONE = b"."
 
+#: A descriptor of the server's socket, valid until the next item is read; the server's program; the virtual addresses.
 Queued = tuple[int, int, Note]
-"""A descriptor of the server's end, valid until the next item is read; the server's program; the addresses."""
 
 
 def socket_name(worker: int) -> str:
@@ -118,10 +118,11 @@ class QueueExport:
                 _require_spare_descriptors()
                 if (taken := accept.dequeue(worker, sock)) is None:
                     return
+                server_fd, note = taken
                 try:
-                    yield taken[0], listener.program, taken[1]
+                    yield server_fd, listener.program, note
                 finally:
-                    accept.put_back(worker, listener, *taken)
+                    accept.put_back(worker, listener, server_fd, note)
 
 
 def _require_spare_descriptors() -> None:

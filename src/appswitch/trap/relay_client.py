@@ -14,8 +14,7 @@ from appswitch.model import relay_messages
 from appswitch.model.relay_messages import ID_SIZE, Bound, Message, RelayAnswer, WhoListens, WillBind
 from appswitch.trap.events import Events
 
-#: The maximum number of unanswered requests that are remembered.
-_MAX_PENDING = 1024
+_MAX_UNANSWERED = 1024
 
 AnswerCallback = Callable[[bool], None]
 
@@ -42,7 +41,7 @@ class RelayClient:
 
     def _expect(self, on_answer: AnswerCallback) -> bytes:
         """Register a callback, and return the id of its request."""
-        if len(self._callbacks) >= _MAX_PENDING:
+        if len(self._callbacks) >= _MAX_UNANSWERED:
             del self._callbacks[next(iter(self._callbacks))]
         request_id = os.urandom(ID_SIZE)
         self._callbacks[request_id] = on_answer
@@ -65,7 +64,7 @@ class RelayClient:
     def _on_answer(self, _events: int) -> None:
         assert self._socket is not None
         with suppress(OSError):
-            for _ in range(_MAX_PENDING):
+            for _ in range(_MAX_UNANSWERED):
                 answer = relay_messages.decode(self._socket.recv(relay_messages.RECEIVE_SIZE))
                 if isinstance(answer, RelayAnswer) and (on_answer := self._callbacks.pop(answer.number, None)):
                     on_answer(answer.yes)

@@ -98,7 +98,9 @@ class RemoteConnect(Dialer):
         """Poll the socket. Returns 0 if connected, the errno if all instances have failed, and otherwise None."""
         self._sock = sock
         state = self.poll()
-        return None if state is State.CONNECTING else self.code if state is State.FAILED else 0
+        if state is State.CONNECTING:
+            return None
+        return self.code if state is State.FAILED else 0
 
     def established(self, sock: _socket.socket) -> None:
         """Finish a connect that the caller found established. Raises OSError, without failover, if it no longer is."""
@@ -183,7 +185,8 @@ class RemoteConnects:
         if not dialer.is_unattended():
             self._poll_later(cookie, dialer, polls_left)
             return
-        fd = self._by_cookie[cookie][1]()
+        _, copy_socket = self._by_cookie[cookie]
+        fd = copy_socket()
         done = fd < 0 or polls_left == 0
         if fd >= 0:
             sock = _socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)
@@ -191,7 +194,8 @@ class RemoteConnects:
                 if not tcp.has_failed(sock):
                     outcome = dialer.check(sock)
                     # After a failover it stays tracked, because the program may have seen the error and ask about it.
-                    done = done or outcome == 0 or (outcome is None and not dialer.more and dialer.attempts == 1)
+                    is_only_instance = not dialer.more and dialer.attempts == 1
+                    done = done or outcome == 0 or (outcome is None and is_only_instance)
             finally:
                 sock.close()
         if done:

@@ -71,7 +71,8 @@ def at_accept(worker: Worker, program: TrappedProgram, call: Call, listener: Lis
     signals = _dispositions_of(call.tid, call.ip)
     # This is how inetd(8) behaves: it reaps its children, and they inherit the connection across exec.
     inherited = not flags & SOCK_CLOEXEC and not signals.are_default(signal.SIGCHLD)
-    passes_on = inherited and listener.holder[0] in (0, program.group(call.tid))
+    listening_pid, _ = listener.holder  # 0 if unknown
+    passes_on = inherited and listening_pid in (0, program.group(call.tid))
     if passes_on or signals.are_default(signal.SIGPIPE):
         listener.sigpipe_is_fatal = True
     transport = AUTO_TCP if listener.sigpipe_is_fatal else options.AUTO

@@ -25,12 +25,11 @@ class SupervisorLink:
 
     def __init__(self, control: socket.socket) -> None:
         self._control = control
-        self._events: Events | None = None
+        self._events: Events | None = None  # reports when the socket is writable
         #: The unsent messages, with copies of their descriptors.
         self._queue: deque[tuple[bytes, list[int]]] = deque()
 
     def set_events(self, events: Events) -> None:
-        """Set the event loop that reports when the socket is writable."""
         self._events = events
 
     def fileno(self) -> int:

@@ -70,7 +70,7 @@ class TableWaiters:
             self._arm()
 
     def forget(self, cookie: int, key: Key | None = None) -> None:
-        """Forget a connect that was answered or restarted."""
+        """Forget a connect that was answered or restarted. With a `key`, also forget its thread's deadline."""
         self.held.pop(cookie, None)
         if key is not None:
             self._deadlines.pop(key, None)

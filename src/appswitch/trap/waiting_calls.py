@@ -27,7 +27,7 @@ from appswitch.trap.program import TrappedProgram
 _SLOTS = 1 << 16
 #: The bytes of that file whose disk space is reserved from the start.
 RESERVED = 1 << 14
-_TID = 0xFFFFFFFF
+_TID = 0xFFFFFFFF  # masks the thread id in a slot
 #: The number of slots for bind() calls in progress. Interrupted calls may never return, so the oldest are overwritten.
 _BIND_SLOTS = 64
 _TIMEVAL = struct.Struct("qq")
@@ -172,7 +172,7 @@ class PendingCalls:
     def _grow(self) -> bool:
         """Double the file's reserved disk space. Returns False if the disk is full."""
         try:
-            reserve(self._fd, 16 * self._reserved_slots)
+            reserve(self._fd, 2 * self._reserved_slots * 8)
         except OSError:
             return False
         self._reserved_slots *= 2
@@ -208,7 +208,6 @@ class PendingBinds:
         return cookie in self._slots
 
     def end(self, cookie: int) -> None:
-        """Forget a socket whose bind() has been answered."""
         for slot in range(_BIND_SLOTS):
             if self._slots[slot] == cookie:
                 self._slots[slot] = 0

@@ -233,7 +233,6 @@ class Worker:
         return True
 
     def table_failed(self, error: Exception) -> None:
-        """Count a failed write to the table, and log it unless that was done recently."""
         self.counters.add("faults")
         if self._is_new_failure("table"):
             log.error("the service table cannot be written (%s): listen() fails until something is deleted", error)

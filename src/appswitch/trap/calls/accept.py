@@ -151,6 +151,7 @@ def answer_waiter(worker: Worker, waiter: WaitingCall, listener: Listener, serve
 def _answer_accept(
     worker: Worker, program: TrappedProgram, call: Call, flags: int, listener: Listener, server_fd: int, note: Note
 ) -> bool:
+    """Answer any accept(), as `answer_waiter` describes. Its arguments `a1` and `a2` receive the client's address."""
     client, server = (note.client, note.client_port), (note.server, note.server_port)
     cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, note.kind)
     if call.a1:

@@ -213,6 +213,7 @@ def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw:
 
 
 def raw_bind(fd: int, address: bytes) -> int:
+    """Bind to a struct sockaddr. Returns the errno, or 0."""
     try:
         libc.call("bind", fd, address, len(address))
     except OSError as error:

@@ -69,10 +69,10 @@ def connect_to(
     with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
         attempt.started_at = started_at or attempt.started_at
         if not attempt.examine():
-            _not_tcp(attempt, raw)
+            _connect_non_tcp(attempt, raw)  # or a listener
             return
         sock, cookie, family, end = attempt.sock, attempt.cookie, attempt.family, attempt.previous_end
-        is_connect = _has_family(raw)
+        is_connect = _validate_address(raw)
         if end is None and cookie in program.refused:
             program.refused.discard(cookie)
             if is_connect:
@@ -85,7 +85,8 @@ def connect_to(
         if end is not None and not end.closed and _answer_repeated_connect(worker, program, call, sock, end):
             return
         destination, port = _destination(raw or b"", family)
-        if family == _INET6 and end is None and is_v4(destination) and _v6_only(sock):
+        is_ipv4_on_ipv6 = family == _INET6 and end is None and is_v4(destination)
+        if is_ipv4_on_ipv6 and sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY):
             raise Failure(errno.ENETUNREACH)
         if memory.monitor.is_low():
             raise Failure(errno.ENOBUFS)
@@ -96,10 +97,9 @@ def connect_to(
         _route(attempt, destination, port)
 
 
-def _not_tcp(attempt: Attempt, raw: bytes | None) -> None:
-    """Handle a connect() on any socket other than a connectable TCP one."""
+def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
     if attempt.worker.listeners.of(attempt.cookie, attempt.sock) is not None:
-        _has_family(raw)  # an invalid address is reported first
+        _validate_address(raw)  # an invalid address is reported first
         raise Failure(errno.EISCONN)
     is_host_resolver = raw and raw[2:].rstrip(b"\0") in _HOST_RESOLVER_SOCKETS
     if is_host_resolver and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
@@ -117,7 +117,7 @@ def _read_address(program: TrappedProgram, call: Call, length: int) -> bytes | N
         return None
 
 
-def _has_family(raw: bytes | None) -> bool:
+def _validate_address(raw: bytes | None) -> bool:
     """Validate the address as the kernel does for a connected socket. Return False for AF_UNSPEC, a disconnect."""
     if raw is None:
         raise Failure(errno.EFAULT)
@@ -127,16 +127,11 @@ def _has_family(raw: bytes | None) -> bool:
 
 
 def _destination(raw: bytes, family: int) -> tuple[bytes, int]:
-    address_family = int.from_bytes(raw[:2], "little")
     if len(raw) < (sockaddr.IN_SIZE if family == _INET else sockaddr.IN6_MINIMUM):
         raise Failure(errno.EINVAL)
-    if address_family != family:
+    if int.from_bytes(raw[:2], "little") != family:
         raise Failure(errno.EAFNOSUPPORT)
     return sockaddr.decode(raw)
-
-
-def _v6_only(sock: Borrowed) -> bool:
-    return bool(sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY))
 
 
 def _report_refusal(sock: Borrowed, family: int) -> None:
@@ -257,7 +252,7 @@ def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
     engine = attempt.program.engine
     if engine is None or not engine.container.owns_port_53 or destination == _DOCKER_DNS:
         return False
-    sandbox = attempt.worker.table.sandboxes.of(engine.container)
+    sandbox = attempt.worker.table.sandboxes.of(engine.container)  # its addresses on the engine's networks
     return is_loopback(destination) or (sandbox is not None and sandbox.attachment(destination) is not None)
 
 
@@ -301,7 +296,6 @@ def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Re
 
 
 def _connect_to_service(attempt: Attempt, reach: Reach, port: int) -> None:
-    """Connect to one of a service's instances, in the balancer's order."""
     worker = attempt.worker
     ordered = reach.instances
     if len(ordered) > 1:
@@ -313,7 +307,7 @@ def _connect_to_service(attempt: Attempt, reach: Reach, port: int) -> None:
 
 
 def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note: Note) -> None:
-    """Try each instance in order. The call fails only if all of them do."""
+    """Try each instance in order. If none takes it, wait for one whose queue is `full`, or else fail the call."""
     worker, port = attempt.worker, note.server_port
     attempt.reach = reach
     taken, full, untried = offer(

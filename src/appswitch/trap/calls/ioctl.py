@@ -58,7 +58,7 @@ _MAX_IFCONF_SIZE = 4096
 def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
     with program.socket_of(call) as sock:
         try:
-            cookie_of(sock)
+            cookie_of(sock)  # fails unless it is a socket
         except OSError as error:
             raise Failure(errno.ENOTTY if error.errno == errno.ENOTSOCK else errno.EBADF) from None
         nested = is_nested(sock)
@@ -69,31 +69,28 @@ def ioctl(worker: Worker, program: TrappedProgram, call: Call) -> None:
 def _answer(program: TrappedProgram, call: Call, fd: int, nested: bool) -> None:
     """Answer a request by making it on `fd`, a socket in the namespace that the program should see."""
     request = call.a1 & 0xFFFFFFFF
-    if request == SIOCOUTQNSD and nested:
+    if request == SIOCOUTQNSD and not nested:  # it asks for the socket's unsent bytes, and not about an interface
+        program.proceed(call)
+        return
+    if request == SIOCOUTQNSD:
         unsent = bytearray(4)
         _request(fd, request, unsent)
         program.write(call, call.a2, bytes(unsent))
-        program.reply(call)
-    elif request == SIOCOUTQNSD:
-        program.proceed(call)
     elif request == SIOCGIFCONF:
         _list_interfaces(program, call, fd)
     elif request in _QUERIES:
         buffer = bytearray(program.read(call, call.a2, _IFREQ_SIZE))
         _request(fd, request, buffer)
         program.write(call, call.a2, bytes(buffer))
-        program.reply(call)
     elif request in _SETTINGS and nested and capabilities.has(call.tid, capabilities.NET_ADMIN, fd):
         _request(fd, request, bytearray(program.read(call, call.a2, _IFREQ_SIZE)))
-        program.reply(call)
-    elif request in _SETTINGS:
-        raise Failure(errno.EPERM)
     else:
-        raise Failure(_ERRORS.get(request, errno.ENOTTY))
+        raise Failure(errno.EPERM if request in _SETTINGS else _ERRORS.get(request, errno.ENOTTY))
+    program.reply(call)
 
 
 def _list_interfaces(program: TrappedProgram, call: Call, fd: int) -> None:
-    """Answer SIOCGIFCONF. Without a buffer it returns only the required size, and accepts any length."""
+    """Write the result of SIOCGIFCONF. Without a buffer it is only the required size, and any length is accepted."""
     length, pointer = _IFCONF.unpack(program.read(call, call.a2, _IFCONF.size))
     length = max(0, min(length, _MAX_IFCONF_SIZE))
     buffer = ctypes.create_string_buffer(_MAX_IFCONF_SIZE)
@@ -103,7 +100,6 @@ def _list_interfaces(program: TrappedProgram, call: Call, fd: int) -> None:
     if pointer:
         program.write(call, pointer, buffer.raw[:filled])
     program.write(call, call.a2, _IFCONF.pack(filled, pointer))
-    program.reply(call)
 
 
 def _request(fd: int, request: int, buffer: bytearray) -> None:

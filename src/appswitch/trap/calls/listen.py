@@ -136,7 +136,11 @@ def _create_listener(
             fcntl.fcntl(unix_listener.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         options = program.touched_options(cookie_of(sock), sock)
         inherited = listener_options.take_inherited(sock, options)
-        inherited = [item for item in inherited if _try_set(unix_listener, *item) and item[1] != SO_PRIORITY]
+        inherited = [
+            (level, name, value)
+            for level, name, value in inherited
+            if _try_set(unix_listener, level, name, value) and name != SO_PRIORITY
+        ]
         timeout: bytes = sock.getsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, 16)
         unix_listener.setsockopt(SOL_SOCKET, socket.SO_RCVTIMEO, timeout if any(timeout) else MIN_TIMEOUT)
         transport = TCP if _RESET_ON_CLOSE in inherited else sigpipe.at_listen(call, program.options.transport)
@@ -176,7 +180,7 @@ def new_row(
         bound=address,
         dual=is_v6 and not native.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY),
         listener=_path(instance),
-        real=("", 0),
+        real=("", 0),  # the host's address and port for other hosts, once that port is open
         balance=program.options.balance,
         transport=transport,
         since=time.time(),

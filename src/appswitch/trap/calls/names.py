@@ -96,8 +96,8 @@ def _blank_end(peers: Peers, program: TrappedProgram, sock: Borrowed) -> End | N
         kind = TCP
     else:
         return None
-    unspecified = pack("0.0.0.0" if family == socket.AF_INET else "::"), 0
-    return End(cookie_of(sock), program.number, kind, family, True, unspecified, unspecified, closed=True)
+    unknown = pack("0.0.0.0" if family == socket.AF_INET else "::"), 0
+    return End(cookie_of(sock), program.number, kind, family, server=True, local=unknown, peer=unknown, closed=True)
 
 
 def _is_acceptor(host: str, port: int) -> bool:

@@ -80,9 +80,6 @@ def call_libc(name: str, *args: libc.Argument) -> int:
         raise Failure(error.errno or errno.EINVAL) from None
 
 
-# addresses --------------------------------------------------------------------------------------------
-
-
 def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     raw = read_address(program, call)
     is_privileged = 0 < int.from_bytes(raw[2:4], "big") < _FIRST_UNPRIVILEGED_PORT
@@ -118,9 +115,6 @@ def _call_for_address(name: str, fd: int, *flags: int) -> tuple[int, bytes]:
     return result, raw.raw[: int.from_bytes(size.raw, "little")]
 
 
-# options ----------------------------------------------------------------------------------------------
-
-
 def setsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     """Set an option, unless its value contains pointers, as those of BPF programs and netfilter do."""
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
@@ -150,9 +144,6 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call, sock: Borrow
 
 def _int_buffer(value: int) -> ctypes.Array[ctypes.c_char]:
     return ctypes.create_string_buffer(value.to_bytes(4, "little", signed=True), 4)
-
-
-# connections ------------------------------------------------------------------------------------------
 
 
 def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, deadline: float | None = None) -> None:
@@ -221,9 +212,6 @@ def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, 
             raise Failure(errno.EMFILE) from None
     else:
         os.close(connection_fd)
-
-
-# blocked calls ----------------------------------------------------------------------------------------
 
 
 class _WaitCondition(NamedTuple):

@@ -15,7 +15,7 @@ from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux import sockaddr, sockopt
 from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import SO_PRIORITY, SO_RCVBUF, SO_RCVTIMEO, SO_SNDBUF
+from appswitch.linux.sockopt import SO_PRIORITY, SO_RCVTIMEO
 from appswitch.linux.view import release
 from appswitch.peer import handoff
 from appswitch.table.ends import HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
@@ -148,8 +148,9 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
             raise Failure(errno.EINVAL)
     elif (level, name) == _V6ONLY and listening and (listener := worker.listeners.known(cookie)):
         value = int(not listener.row.dual).to_bytes(4, "little")
-    elif (level, name) == _BUF_LOCK and value is None:  # bit 0 says that SO_SNDBUF was set, and bit 1 SO_RCVBUF
-        value = (((SOL_SOCKET, SO_SNDBUF) in options) | ((SOL_SOCKET, SO_RCVBUF) in options) << 1).to_bytes(4, "little")
+    elif (level, name) == _BUF_LOCK and value is None:
+        locks = sum(bit for key, bit in listener_options.BUFFER_LOCKS.items() if key in options)
+        value = locks.to_bytes(4, "little")
     if value is None:
         try:
             value = worker.option_oracle.get(family, listening).getsockopt(level, name, min(length, MAX_OPTION_SIZE))
@@ -224,7 +225,10 @@ def _is_untimed(program: TrappedProgram, call: Call) -> bool:
 def _emulated_socket(
     worker: Worker, program: TrappedProgram, call: Call, level: int, name: int, *, setting: bool = True
 ) -> tuple[int, bool, Options, int] | None:
-    """Return (family, listening, stored options, cookie), or None if the kernel handles it. Notes what is set."""
+    """Return (family, listening, stored options, cookie) of the call's socket, or None if the kernel handles the call.
+
+    When `setting` an option on a socket that connect() has yet to replace, this also notes that option.
+    """
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)

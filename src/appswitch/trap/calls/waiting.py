@@ -1,4 +1,7 @@
-"""Implements `--wait-for`: holds any connect(), blocking or not, until its service exists (docs/transparency.md)."""
+"""Implements `run --wait-for`: leaves a trapped connect(), blocking or not, unanswered until its service exists.
+
+A program's `wait_for` has (name, port or 0 for any, the name's predicted virtual IP). See docs/transparency.md.
+"""
 
 from __future__ import annotations
 
@@ -73,7 +76,6 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
 
 
 def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
-    """Return whether `--wait-for` covers this destination."""
     identity = attempt.program.identity
     vip, _ = vip_and_destination(identity, destination)
     is_own_vip = vip == identity.vip

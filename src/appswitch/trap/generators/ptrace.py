@@ -57,7 +57,7 @@ class PtraceGenerator:
         data = self._link.recv(protocol.CALL.size, socket.MSG_DONTWAIT)
         if not data:
             return None
-        *fields, installed = protocol.CALL.unpack(data)
+        *fields, installed = protocol.CALL.unpack(data)  # `installed` is the serial number of the last installation
         call = Call._make(fields)
         if not self.valid(call):
             return None

@@ -41,7 +41,8 @@ class QueueSampler:
         if marks := table.marks.of(program.number):
             for row in table.services(program.number, TCP):
                 if (mark := marks.get(queue_cause(row.instance))) is not None:
-                    self._tracked[row.cookie] = row, AcceptQueue(mark.state, int(mark.state == STALLED))
+                    # A stalled queue starts with a length of 1, or the next sample would count it as having advanced.
+                    self._tracked[row.cookie] = row, AcceptQueue(mark.state, length=int(mark.state == STALLED))
 
     def _on_sweep(self) -> None:
         if self._worker.is_only_worker:

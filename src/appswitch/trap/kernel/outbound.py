@@ -59,8 +59,9 @@ class FallbackPort:
         near = tcp.socket_of(fd)
         state = self._hooks.state(near)
         if state.path == layout.FALLBACK:
-            local, peer = state[2:4], state[:2]  # each is (address, port)
-            end = End(0, self._program.number, REMOTE, socket.AF_INET, False, local, peer)
+            # `state` describes the accepted socket, so its peer is the program.
+            local, peer = (state.peer, state.peer_port), (state.local, state.local_port)
+            end = End(0, self._program.number, REMOTE, socket.AF_INET, server=False, local=local, peer=peer)
             _FallbackConnect(self._worker, self._program, end, near).start()
         else:
             tcp.reset(near)

@@ -101,7 +101,7 @@ class HeldCall:
     def _await_syscall_stop(self, *, will_resume: bool) -> None:
         while (code := self._stops.next_of(self.tid, will_resume=will_resume)) != ptrace.SYSCALL_STOP:
             # SIGSTOP cannot be blocked. The process stops now, and this thread follows when it is resumed.
-            event, number = divmod(code, 256)
+            event, number = divmod(code, 256)  # the PTRACE_EVENT_* or 0, and the signal
             self._missed_stop |= number != signal.SIGTRAP
             ptrace.request(ptrace.SYSCALL, self.tid, 0, 0 if event else number)
 

@@ -36,6 +36,7 @@ def install(call: HeldCall, ours: int, target: int | None, cloexec: bool) -> int
 
 
 def _install(call: HeldCall, ours: int, target: int | None, cloexec: bool, limit: int | None) -> int:
+    """Make one attempt. `limit` is the program's own RLIMIT_NOFILE while that is raised, and otherwise None."""
     with _scratch(call) as address:
         rights_address, pair_address = address + _HEADER.size, address + _HEADER.size + _RIGHTS.size
         procmem.write_unchecked(call.tid, address, _HEADER.pack(rights_address, _RIGHTS.size) + bytes(_RIGHTS.size))

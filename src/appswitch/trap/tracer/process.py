@@ -152,7 +152,7 @@ class Tracer:
         return True
 
     def _on_stop(self, tid: int, code: int) -> None:
-        event, number = divmod(code, 256)
+        event, number = divmod(code, 256)  # the PTRACE_EVENT_* or 0, and the signal
         if event == ptrace.EVENT_SECCOMP:
             if tid in self._marked:
                 ptrace.request(ptrace.SYSCALL, tid)
@@ -237,10 +237,10 @@ class Tracer:
                 pass  # it was interrupted
             elif kind == protocol.RESEND:
                 self._unsent.append(call)
-            elif kind != protocol.UNAWAITED:
+            elif kind != protocol.UNAWAITED:  # ANSWER or PROCEED
                 self._finish(call, value if kind == protocol.ANSWER else None)
             elif call.failure is not None and call.failure[0] == serial:
-                self._finish(call, call.failure[1])
+                self._finish(call, call.failure[1])  # the worker did not wait for this installation, and it failed
         finally:
             for fd in fds:
                 os.close(fd)
@@ -272,6 +272,7 @@ class Tracer:
         self._release(call)
 
     def _install(self, call: HeldCall | None, serial: int, fds: list[int], target: int | None, cloexec: bool) -> None:
+        """Install the descriptor in `fds` at `target`. Without a target, answer the call with its new number."""
         self._installed, result = serial, -errno.ENOENT
         if call is not None:
             try:

@@ -13,7 +13,10 @@ _PEEK = os.WEXITED | os.WSTOPPED | os.WNOWAIT | ptrace.WALL
 
 
 class Stops:
-    """Calls `on_gone` for a thread that has exited or called exec, before it is reaped and its id can be reused."""
+    """Returns stops as (thread, code). A code is `ptrace event << 8 | signal`, or 0 if the thread has exited.
+
+    `on_gone` is called for a thread that has exited or called exec, before it is reaped and its id can be reused.
+    """
 
     def __init__(self, on_gone: Callable[[int], None]) -> None:
         self._on_gone = on_gone
@@ -25,7 +28,8 @@ class Stops:
         if self._deferred:
             return self._deferred.popleft()
         while (event := self._take(os.WNOHANG)) is not None:
-            if event[1]:
+            _, code = event
+            if code:
                 return event
         return None
 
@@ -51,7 +55,7 @@ class Stops:
         raise ProcessLookupError(errno.ESRCH, os.strerror(errno.ESRCH))
 
     def _take(self, flags: int, resuming_tid: int = 0) -> tuple[int, int] | None:
-        """Return the next (thread, code). The code is 0 if the thread has exited."""
+        """Return the next stop or exit. A system call stop of `resuming_tid` is left unconsumed (see `next_of`)."""
         while (info := os.waitid(os.P_ALL, 0, _PEEK | flags)) is not None:
             tid = info.si_pid
             if info.si_code != os.CLD_TRAPPED:

@@ -18,9 +18,6 @@ from appswitch.trap.program import as_int
 NameLookup = Callable[[bytes], str | None]  # returns the name of a virtual IP
 
 NAMES = {number: name for name, number in NUMBERS.items()}
-#: The calls whose second argument points to an address that the program supplies.
-TAKES_ADDRESS = {NUMBERS[name] for name in ("connect", "bind")}
-SETSOCKOPT, CONNECT = NUMBERS["setsockopt"], NUMBERS["connect"]
 
 _RETURNS_ADDRESS = ("accept", "accept4", "getsockname", "getpeername")
 _LEVELS = {

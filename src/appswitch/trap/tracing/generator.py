@@ -9,6 +9,7 @@ from contextlib import suppress
 from dataclasses import dataclass
 
 from appswitch.linux import procmem, sockaddr
+from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import view
 from appswitch.model.address import show
@@ -81,8 +82,6 @@ class TracingGenerator:
         self._sink.close()
         self._inner.close()
 
-    # answers ----------------------------------------------------------------------------------------
-
     def write(self, call: Call, address: int, data: bytes, address2: int = 0, data2: bytes = b"") -> None:
         self._inner.write(call, address, data, address2, data2)
         if data2 and (entry := self._lookup(call)) is not None:  # a result with its length
@@ -104,8 +103,6 @@ class TracingGenerator:
             self._answered(call, line.replace("{number}", str(number) if number >= 0 else "?"), True)
         return number
 
-    # lines ------------------------------------------------------------------------------------------
-
     def _lookup(self, call: Call) -> _OpenCall | None:
         entry = self._open.get(call.tid)
         return entry if entry is not None and entry.call.id == call.id else None
@@ -121,7 +118,7 @@ class TracingGenerator:
         elif accepted is not None:
             detail = f"{KINDS[accepted.kind]} from {self._label(*accepted.peer)}"
         else:
-            detail = self._explain_connect(entry, code) if call.nr == formatting.CONNECT else ""
+            detail = self._explain_connect(entry, code) if call.nr == NR.connect else ""
         text = formatting.call_text(call, entry.given, entry.written, self._name)
         return f"{text} = {result} <{detail}{', ' if detail else ''}{elapsed_us} µs>"
 
@@ -153,8 +150,6 @@ class TracingGenerator:
 
     def _write_line(self, tid: int, line: str) -> None:
         self._sink.write(f"{datetime.datetime.now():%H:%M:%S.%f} {tid} {line}")
-
-    # explaining a connect() ---------------------------------------------------------------------------
 
     def _explain_connect(self, entry: _OpenCall, code: int) -> str:
         address = formatting.address_of(entry.given)
@@ -215,9 +210,9 @@ class TracingGenerator:
 
 
 def _read_argument(call: Call) -> bytes:
-    if call.nr in formatting.TAKES_ADDRESS:
+    if call.nr in (NR.connect, NR.bind):
         address, length = call.a1, min(as_int(call.a2), sockaddr.MAX_SIZE)
-    elif call.nr == formatting.SETSOCKOPT:
+    elif call.nr == NR.setsockopt:
         address, length = call.a3, min(as_int(call.a4), _MAX_VALUE_SIZE)
     else:
         return b""
