@@ -142,7 +142,7 @@ class Node:
                 case Rejected():
                     reasons.append(GossipRefused(f"{host}:{port}: {result}"))
                 case OSError() | TimeoutError():
-                    log.info("join: %s:%d: %s", host, port, result or "timed out")
+                    log.info("join: %s:%d: %s", host, port, str(result) or "timed out")
                 case _:  # NameTaken, or an unexpected error
                     raise result
         if reasons and not answered:

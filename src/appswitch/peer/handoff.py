@@ -103,11 +103,13 @@ class Peers:
         if uid != self._uid:
             return False
         if pid not in self._pids:
-            with suppress(FileNotFoundError), open(self._path, "rb") as file:
-                data = file.read()
-                stored = struct.iter_unpack("=Q", data[: len(data) // 8 * 8])
-                self._pids = {other for (other,) in stored if other} | {os.getpid()}
+            self._read()
         return pid in self._pids
+
+    def _read(self) -> None:
+        with suppress(FileNotFoundError), open(self._path, "rb") as file:
+            data = file.read()
+            self._pids = {pid for (pid,) in struct.iter_unpack("=Q", data[: len(data) // 8 * 8]) if pid} | {os.getpid()}
 
 
 def open_carrier(listener: str) -> _socket.socket:

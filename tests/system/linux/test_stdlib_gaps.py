@@ -21,16 +21,16 @@ ALWAYS_PRESENT = {
     "mmap": "PAGESIZE PROT_READ mmap",
     "os": """
         CLD_EXITED CLD_TRAPPED EFD_CLOEXEC EFD_NONBLOCK O_ACCMODE O_APPEND O_CLOEXEC O_CREAT O_DIRECTORY O_EXCL
-        O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_TRUNC O_WRONLY PRIO_PROCESS P_ALL P_PID PathLike R_OK
-        SCHED_OTHER SEEK_SET SPLICE_F_MOVE SPLICE_F_NONBLOCK ST_RDONLY WEXITED WNOHANG WNOWAIT WSTOPPED W_OK X_OK
-        _exit access chdir chmod chown chroot close closerange defpath devnull dup dup2 environ environb eventfd
-        eventfd_read eventfd_write execv execve fchdir fchmod fchown fork fsdecode fsencode fspath fstat fsync
-        ftruncate fwalk get_terminal_size getegid geteuid getgrouplist getgroups getpid getppid getpriority getsid
-        isatty kill killpg link listdir lstat makedev makedirs mkdir mkfifo open openpty path pathsep pipe pipe2
-        posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir sched_getaffinity
-        sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid setresuid setsid
-        splice stat statvfs strerror symlink sync sysconf truncate umask uname unlink urandom waitid waitpid
-        waitstatus_to_exitcode write writev
+        O_NOCTTY O_NOFOLLOW O_NONBLOCK O_PATH O_RDONLY O_RDWR O_TRUNC O_WRONLY PRIO_PROCESS P_ALL P_PID PathLike
+        R_OK SCHED_OTHER SEEK_SET SPLICE_F_MOVE SPLICE_F_NONBLOCK ST_RDONLY WEXITED WNOHANG WNOWAIT WSTOPPED W_OK
+        X_OK _exit access chdir chmod chown chroot close closerange defpath devnull dup dup2 environ environb
+        eventfd eventfd_read eventfd_write execv execve fchdir fchmod fchown fork fsdecode fsencode fspath fstat
+        fsync ftruncate fwalk get_blocking get_terminal_size getcwd getegid geteuid getgrouplist getgroups getpid
+        getppid getpriority getsid isatty kill killpg link listdir lstat makedev makedirs mkdir mkfifo open openpty
+        path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir
+        sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
+        setresuid setsid splice stat statvfs strerror symlink sync sysconf truncate umask uname unlink urandom
+        waitid waitpid waitstatus_to_exitcode write writev
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """
