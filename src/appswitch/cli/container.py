@@ -79,8 +79,7 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
 
 
 def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
-    names = values.one("--names")
-    if names is None:
+    if (names := values.one("--names")) is None:
         return existing is None or install.has_scoped_names(existing)
     if names not in (install.SCOPED, install.FLAT):
         raise UsageError(f"--names takes {install.SCOPED} or {install.FLAT}, not {names!r}")

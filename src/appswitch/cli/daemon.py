@@ -98,8 +98,7 @@ def _up_options(run_dir: RunDir) -> list[str]:
 
 def _stop_if_unused(run_dir: RunDir) -> bool:
     """Stop the switch unless programs are running under it. Return whether it is down now."""
-    connection = client.connect(run_dir, uid=os.geteuid())
-    if connection is not None:
+    if (connection := client.connect(run_dir, uid=os.geteuid())) is not None:
         with connection:
             try:
                 connection.request(StopSwitch(force=False))

@@ -15,8 +15,7 @@ from appswitch.switch import membership, trust_file
 def main(values: Values) -> int:
     uid = os.geteuid()
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
-    connection = client.connect(run_dir, uid=uid)
-    if connection is not None:
+    if (connection := client.connect(run_dir, uid=uid)) is not None:
         with connection:
             connection.request(LeaveCluster(force=values.flag("--force")))
         return print_status("The switch has left its cluster.")

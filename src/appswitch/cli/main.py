@@ -101,8 +101,7 @@ def main(on_loaded: Callable[[], None] = lambda: None) -> int:
     command: Command = __import__(f"{__package__}.{argv[0]}", fromlist=["COMMAND"]).COMMAND
     on_loaded()
     try:
-        values = options.read(command, argv[1:])
-        if values is None:
+        if (values := options.read(command, argv[1:])) is None:
             return _help(command)
         _warn_of_unknown_variables(command)
         if notice := which_switch.choose(command.name, values):

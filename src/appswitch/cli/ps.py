@@ -72,8 +72,7 @@ def _fetch_programs(values: Values) -> list[Row]:
 
 def _fetch_listeners(values: Values, text: str) -> list[Row]:
     """Return the processes that listen on the port in `text`, or are published at it."""
-    port = whole(text, 1, 65535)
-    if port is None:
+    if (port := whole(text, 1, 65535)) is None:
         raise UsageError(f"--port takes a port from 1 to 65535, not {text!r}")
     if values.flag("--connections"):
         raise UsageError("--port and --connections are mutually exclusive")

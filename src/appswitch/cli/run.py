@@ -115,8 +115,7 @@ def _become_user(account: UserAccount, environment: Mapping[bytes, bytes]) -> di
 
 def _health_runner(spec: ProgramSpec) -> CheckRunner | None:
     """Return the runner of the health check for --health cmd:COMMAND, or None without that option."""
-    command = run_arguments.health_command(spec)
-    if command is None:
+    if (command := run_arguments.health_command(spec)) is None:
         return None
     from appswitch.launch.check_runner import CheckRunner
 
@@ -219,8 +218,7 @@ def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = 
             raise SwitchError("the switch is down: start it with `appswitch up`")
         _validate(request)
     _start_switch(new_dir.path)
-    connection = client.connect(new_dir, uid=uid)
-    if connection is None:
+    if (connection := client.connect(new_dir, uid=uid)) is None:
         raise SwitchError(f"a switch was started but has exited: see {new_dir.log}")
     return connection
 

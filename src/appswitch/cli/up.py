@@ -43,8 +43,7 @@ def main(values: Values) -> int:
     for option in (*SETTINGS.values(), _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
-    lock = _lock_or_none(run_dir, uid)
-    if lock is None:
+    if (lock := _lock_or_none(run_dir, uid)) is None:
         return already_up.apply(values, run_dir, config)
     message = f"The switch is up in {run_dir}."
     try:
@@ -127,8 +126,7 @@ def _lock_or_none(run_dir: RunDir, uid: int) -> int | None:
     while True:
         if client.is_up(run_dir, uid=uid):
             return None
-        lock = daemon.lock_run_dir(run_dir, uid)
-        if lock is not None:
+        if (lock := daemon.lock_run_dir(run_dir, uid)) is not None:
             return lock
         if time.monotonic() > deadline:
             raise SwitchError(

@@ -316,8 +316,7 @@ class Replica:
             self._behind.pop(host, None)
 
     def _state(self, host: str) -> _HostState:
-        state = self._states.get(host)
-        if state is None:
+        if (state := self._states.get(host)) is None:
             if len(self._states) >= MAX_HOSTS:
                 raise MalformedUpdate(f"more than {MAX_HOSTS} hosts")
             state = self._states[host] = _HostState()
@@ -334,8 +333,7 @@ class Replica:
     def _apply(self, state: _HostState, part: Iterable[tuple[bytes, bytes | None]]) -> None:
         rows, size = len(state.rows), state.size
         for key, value in part:
-            old = state.rows.pop(key, None)
-            if old is not None:
+            if (old := state.rows.pop(key, None)) is not None:
                 state.size -= len(key) + len(old)
             if value is not None:
                 state.rows[key] = value

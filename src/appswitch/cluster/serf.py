@@ -73,8 +73,7 @@ def resolve(
             raise SerfRefused("--serf-port and --serf-join need --serf: the key of the agents' -encrypt, or plain")
         return None
     if port is not None:
-        number = whole(port, 1, 65535)
-        if number is None:
+        if (number := whole(port, 1, 65535)) is None:
             raise SerfRefused(f"--serf-port takes a number from 1 to 65535, not {port!r}")
         settings = replace(settings, port=number)
     if seeds is not None:

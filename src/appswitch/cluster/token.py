@@ -85,8 +85,7 @@ def encode(token: Token) -> str:
 
 def decode(text: str) -> Token:
     """Parse a token's text. Raises TokenError if it is invalid."""
-    text = "".join(text.split()).lower()
-    if not text:
+    if not (text := "".join(text.split()).lower()):
         raise TokenError(f"the token is empty: {_HELP}")
     if not text.startswith((PREFIX, SECURE_PREFIX)):
         if re.match(r"as\d+-", text):

@@ -41,8 +41,7 @@ def _read_bucket(data: memoryview, page_size: int, names: tuple[str, ...]) -> di
         raise ValueError("the database has an unknown format")
     page = data[root * page_size :]
     for name in names:
-        value = dict(_items(data, page_size, page)).get(name.encode())
-        if value is None:
+        if (value := dict(_items(data, page_size, page)).get(name.encode())) is None:
             return {}
         (root,) = _BUCKET_HEADER.unpack_from(value)
         page = data[root * page_size :] if root else value[_BUCKET_HEADER.size :]  # a small bucket is stored inline

@@ -53,8 +53,7 @@ def describe(facts: Facts, pid: int, attachments: Sequence[Attachment]) -> list[
     if facts.engine == "cri" or not attachments:  # a Kubernetes pod's network spans all nodes
         return [each._replace(routed=True) for each in attachments]
     if facts.engine == "docker":
-        networks = docker.networks(Path(facts.folder))
-        if not networks:
+        if not (networks := docker.networks(Path(facts.folder))):
             return list(attachments)
         # If no subnet matches, another tool (such as Nomad) has connected the container.
         subnets = [subnet for network in networks for subnet in network.subnets]

@@ -26,8 +26,7 @@ _COMPOSE_MARKERS = (_COMPOSE + "config-hash", _COMPOSE + "image", _COMPOSE + "sl
 
 def facts(container: str, bundle: Path, config: Document) -> Facts | None:
     """Return the container's facts, or None for a pod's pause container. Raises Refusal if they cannot be read."""
-    engine_facts = _engine_facts(container, bundle, config)
-    if engine_facts is None:
+    if (engine_facts := _engine_facts(container, bundle, config)) is None:
         return None
     namespaces = {each["type"] for each in (config.get("linux") or {}).get("namespaces") or ()}
     host_network = engine_facts.host_network or "network" not in namespaces

@@ -54,8 +54,7 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
     if record.get("image") and options.appswitch_keys(annotations):
         _check_annotations(image / "manifest", annotations)
     basic_facts = Facts(record["names"][0], annotations, folder=str(store / container / "userdata"), engine="podman")
-    config = _read_config(store.parent, container)
-    if config is None:
+    if (config := _read_config(store.parent, container)) is None:
         if annotations.get("io.container.manager") == "cri-o":  # CRI-O has the same storage, but no database
             return basic_facts
         raise Refusal(

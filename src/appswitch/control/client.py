@@ -163,8 +163,7 @@ def is_up(run_dir: RunDir, *, uid: int) -> bool:
 
 def request(run_dir: RunDir, request: ControlRequest) -> wire.Message:
     """Send one request on a new connection to a switch that is known to be up. Raises SwitchError."""
-    connection = connect(run_dir, uid=os.geteuid())
-    if connection is None:
+    if (connection := connect(run_dir, uid=os.geteuid())) is None:
         raise Disconnected(f"the switch in {run_dir} has just stopped: try again")
     with connection:
         return connection.request(request)
@@ -193,8 +192,7 @@ def find(option: str | None, environ: Mapping[str, str], uid: int) -> ControlCon
 
     Return None if it is not up, or if root's switch is the fallback and denies access.
     """
-    chosen = paths.explicit_run_dir(option, environ)
-    if chosen is not None:
+    if (chosen := paths.explicit_run_dir(option, environ)) is not None:
         return connect(chosen, uid=uid)
     connection = connect(paths.user_run_dir(environ, uid), uid=uid)
     if connection is None and uid != 0:

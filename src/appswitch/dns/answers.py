@@ -179,8 +179,7 @@ def _look_up_name(
     query: dns.Query, labels: Labels, directory: NameDirectory, domain: str, zone: Labels | None
 ) -> _LocalAnswer | None:
     """Return the answer for a name without our domain, or None if it is unknown. `zone` is None for a bare name."""
-    name = _dotted_name(labels)
-    if name is None:
+    if (name := _dotted_name(labels)) is None:
         return None
     if (addresses := directory.addresses(name)) is not None:
         return _existing_name(query, _address_records(addresses), zone or labels)

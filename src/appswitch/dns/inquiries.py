@@ -133,16 +133,14 @@ class Inquiries:
         """Handle a client's well-formed query. `over_tcp` means that the client accepts an answer of any size."""
         query = dns.parse_query(raw)
         key = upstream.key_of(query, raw)
-        cached = self.cache.get(key, now)
-        if cached is not None:
+        if (cached := self.cache.get(key, now)) is not None:
             answer, age = cached
             return [Deliver(client, answer.for_client(query, raw, over_tcp, age), "dns_cached")]
         if self._waiting >= self._limit or self._owners[owner] >= self._share:
             return [Deliver(client, dns.error(raw, dns.SERVFAIL), "dns_failed")]
         self._owners[owner] += 1
         self._waiting += 1
-        inquiry = self._open.get((key, over_tcp, conf.servers))
-        if inquiry is None:
+        if (inquiry := self._open.get((key, over_tcp, conf.servers))) is None:
             inquiry = self._start_inquiry(query, raw, (key, over_tcp, conf.servers), over_tcp, conf, now)
             inquiry.clients.append(_Client(owner, client, query, raw))
             return self._ask_next(inquiry, now)
@@ -151,8 +149,7 @@ class Inquiries:
 
     def on_response(self, attempt: int, message: bytes, now: float) -> list[Effect]:
         """Handle a message on an attempt's socket. Over UDP, it may be forged."""
-        sent = self._attempts.get(attempt)
-        if sent is None:
+        if (sent := self._attempts.get(attempt)) is None:
             return []
         if not dns.answers_query(message, sent.wire):
             return self.failed(attempt, now) if sent.over_tcp else []
@@ -176,8 +173,7 @@ class Inquiries:
 
     def failed(self, attempt: int, now: float) -> list[Effect]:
         """End an attempt that got no socket, was refused or lost its connection. Skip its server from now on."""
-        sent = self._attempts.get(attempt)
-        if sent is None:
+        if (sent := self._attempts.get(attempt)) is None:
             return []
         inquiry = sent.inquiry
         effects = self._abandon(attempt)
@@ -192,8 +188,7 @@ class Inquiries:
 
     def forget(self, owner: Hashable) -> list[Effect]:
         effects: list[Effect] = []
-        waiting = self._owners.pop(owner, 0)
-        if not waiting:
+        if not (waiting := self._owners.pop(owner, 0)):
             return effects
         self._waiting -= waiting
         for inquiry in list(self._open.values()):

@@ -61,8 +61,7 @@ class Lookups(Generic[Client]):
 
     def on_query(self, client: Client, name: str, suffix: str | None, now: float) -> QueryGroup:
         key = client, name.partition(".")[0]
-        group = self.groups.get(key)
-        if group is None:
+        if (group := self.groups.get(key)) is None:
             if len(self.groups) >= MAX_GROUPS:
                 del self.groups[next(iter(self.groups))]
             group = self.groups[key] = QueryGroup(suffix, now)

@@ -110,8 +110,7 @@ class Cache:
 
     def get(self, key: Hashable, now: float) -> tuple[UpstreamAnswer, int] | None:
         """Return the cached answer and its age in whole seconds, or None if it is missing or has expired."""
-        entry = self._entries.pop(key, None)
-        if entry is None:
+        if (entry := self._entries.pop(key, None)) is None:
             return None
         stored_at, answer = entry
         age = int(now - stored_at)

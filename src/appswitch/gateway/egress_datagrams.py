@@ -59,8 +59,7 @@ class EgressDatagrams:
         if datagram.destination == RESOLVER:  # a DNS query for this gateway's own resolvers
             self._forward_dns_query(datagram, reply_path)
             return
-        conversation = self._conversations.get(key)
-        if conversation is None:
+        if (conversation := self._conversations.get(key)) is None:
             if datagram.party is None or self._policy.denial(datagram.party, datagram.destination, datagram.port, UDP):
                 self._relays.send(reply_path, b"", kind=DENIED)
                 return

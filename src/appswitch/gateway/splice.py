@@ -183,8 +183,7 @@ class _Side:
     def _copy(self) -> bool:
         """Forward data without a pipe, consuming only as much as was sent. Return False at the end of the stream."""
         buffer = self.splices.buffer
-        size = self.sock.recv_into(buffer, 0, _PEEK)
-        if not size:
+        if not (size := self.sock.recv_into(buffer, 0, _PEEK)):
             return False
         urgent = tcp_queues.is_at_urgent_byte(self.sock)
         try:

@@ -297,8 +297,7 @@ class Core:
             died_recently = record.state == MemberState.DEAD and now - record.since < self._timings.gossip_to_the_dead
             return record.reachable or died_recently
 
-        targets = self._roster.pick(self._timings.gossip_nodes, is_recipient)
-        if not targets:
+        if not (targets := self._roster.pick(self._timings.gossip_nodes, is_recipient)):
             self._outbox.broadcasts.clear()  # members that join later get everything by push/pull
         for record in targets:
             self._outbox.gossip(record.endpoint, record.versions)

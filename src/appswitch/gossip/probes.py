@@ -86,8 +86,7 @@ class Prober:
     def due(self) -> float:
         """Return the time at which `tick` must be called next."""
         relay = min((min(relay.repeat_at, relay.deadline) for relay in self._relays.values()), default=_NEVER)
-        probe = self._probe
-        if probe is None:
+        if (probe := self._probe) is None:
             return min(self._next_probe_at, relay)
         next_stage = probe.deadline if probe.is_indirect else probe.started_at + self._timings.probe_timeout
         return min(probe.repeat_at, probe.ask_again_at, next_stage, relay)
@@ -103,8 +102,7 @@ class Prober:
             if now >= relay.repeat_at:
                 relay.repeat_at = now + self._timings.probe_repeat
                 self._outbox.post_together([relay.ping], relay.to)
-        probe = self._probe
-        if probe is not None:
+        if (probe := self._probe) is not None:
             timeout = self._timings.probe_timeout
             if now >= probe.repeat_at:
                 self._repeat(probe, now)
@@ -168,8 +166,7 @@ class Prober:
 
     def _start_probe(self, now: float) -> None:
         self._next_probe_at = now + self._timings.probe_interval
-        target = self._next_target(now)
-        if target is None:
+        if (target := self._next_target(now)) is None:
             return
         interval = self._health.scale(self._timings.probe_interval)
         repeat_at = now + self._timings.probe_repeat

@@ -67,8 +67,7 @@ class Connections:
                 self._buffered += len(data)
                 if self._buffered > self._max_bytes:
                     raise Rejected("busy", "too many streams at a time")
-                message = reader.feed(data)
-                if message is not None:
+                if (message := reader.feed(data)) is not None:
                     return message, reader.cipher
         except Rejected as refused:
             self._on_rejected(refused)

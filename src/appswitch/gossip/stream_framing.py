@@ -79,8 +79,7 @@ class Reader:
 
 def _parse_complete(message: bytes, limit: int, max_members: int, compressed: bool = False) -> Message:
     """Parse a complete plaintext message. Raises Rejected if it is truncated."""
-    parsed = _BodyParser(limit, max_members, compressed).feed(message)
-    if parsed is None:
+    if (parsed := _BodyParser(limit, max_members, compressed).feed(message)) is None:
         raise malformed("a message that is cut off")
     return parsed
 

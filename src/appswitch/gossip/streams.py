@@ -60,8 +60,7 @@ class TcpExchanges:
 
     def exchange(self, name: str, now: float) -> Stream | None:
         """Start to sync with a member, by comparison if it can, else by full states. Return None if it is unknown."""
-        record = self._roster.records.get(name)
-        if record is None:
+        if (record := self._roster.records.get(name)) is None:
             return None
         if self._sync is None or not tags.includes(record.meta, sync_messages.TAG):
             return self.push_pull(record.endpoint, join=False, now=now)
@@ -70,8 +69,7 @@ class TcpExchanges:
 
     def fetch(self, name: str, wanted: Mapping[str, bytes], now: float) -> Stream | None:
         """Like `exchange`, but fetch only application state newer than the `wanted` versions (at most 256)."""
-        record = self._roster.records.get(name)
-        if record is None:
+        if (record := self._roster.records.get(name)) is None:
             return None
         if self._sync is None or not tags.includes(record.meta, sync_messages.TAG):
             return self.push_pull(record.endpoint, join=False, now=now)
@@ -120,8 +118,7 @@ class TcpExchanges:
                 self._roster.merge(message.members, now)
                 self._merge_state(message)
             case SyncData(body) if isinstance(pending, SyncRequest) and self._sync is not None:
-                request = self._sync.on_answer(pending, body, now)
-                if request is not None:
+                if (request := self._sync.on_answer(pending, body, now)) is not None:
                     self._outbox.effects.append(self._start_request(request, now))
             case ErrorMessage(text):
                 raise Rejected("stream_failed", f"it answered: {text}")

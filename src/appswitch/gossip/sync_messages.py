@@ -211,8 +211,7 @@ class _Reader:
         if self._data[self._scalars.tell()] == _NIL:
             self._scalars.skip()
             return None
-        count = self._scalars.read_array_header()
-        if not count:
+        if not (count := self._scalars.read_array_header()):
             return ()
         if self._data[self._scalars.tell()] & 0xF0 == 0x90:  # msgpack's fixarray: these are items, not digests
             self._items_left -= count

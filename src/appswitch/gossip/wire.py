@@ -240,8 +240,7 @@ class Fields:
         return value
 
     def octets(self, name: bytes, limit: int) -> bytes:
-        value = self._values.get(name)
-        if value is None:
+        if (value := self._values.get(name)) is None:
             return b""
         if type(value) is not bytes or len(value) > limit:
             raise malformed(f"{name.decode()} is not at most {limit} octets")

@@ -67,8 +67,7 @@ class Windows:
 
     def add(self, sender: bytes, counter: int) -> bool:
         """Like `Window.add`, but also return False for a new sender if the windows are full."""
-        window = self._by_sender.get(sender)
-        if window is None:
+        if (window := self._by_sender.get(sender)) is None:
             if self.full:
                 return False
             window = self._by_sender[sender] = self._new_window(sender)

@@ -104,8 +104,7 @@ class Agent:
 
     def _send_report(self) -> None:
         """Send the changes since the last report to the switch, and renew the lease."""
-        lease = self._state.lease(time.monotonic())
-        if not lease:
+        if not (lease := self._state.lease(time.monotonic())):
             self._disconnect("waiting for the API server")
             return
         if self._connection is None:

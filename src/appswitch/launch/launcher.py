@@ -22,8 +22,7 @@ _BUILD_ID_PREFIX = f"{__version__}/1/"
 
 def build_id() -> str:
     """Return the required prefix of a launcher's build ID. In a checkout this is the whole ID, with a source hash."""
-    sources = sorted(SOURCES.glob("*.[ch]"))
-    if not sources:
+    if not (sources := sorted(SOURCES.glob("*.[ch]"))):
         return _BUILD_ID_PREFIX
     try:
         text = b"".join(path.read_bytes() for path in (*sources, SOURCES.parent / "container/confine.h"))
@@ -57,7 +56,6 @@ def why_not() -> str | None:
     """Return why the launcher is not used and how to fix that, or None if it is used."""
     if os.environ.get(features.ENVIRONMENT):
         return f"{features.ENVIRONMENT} is set"
-    program = installed()
-    if program is None:
+    if (program := installed()) is None:
         return "it is not installed: it comes with the deb, the rpm, and `make venv` where there is a C compiler"
     return None if is_current(program) else "it was built from other sources: run `make venv`"

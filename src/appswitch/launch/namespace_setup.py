@@ -203,8 +203,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
     """
     engine = [(address, prefix) for address, prefix in plan.engine or () if ipv6 or ":" not in address]
     addresses = [address for address, _ in engine] if plan.as_engine else plan.addresses
-    source = next((address for address in addresses if ":" not in address), "")
-    if not source:
+    if not (source := next((address for address in addresses if ":" not in address), "")):
         # Without another IPv4 address, use loopback's. route_localnet lets it cross the device.
         source = "127.0.0.1"
         route.ask(netlink.ipv4_settings_message(index, route_localnet=1))
@@ -218,8 +217,7 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
     if ipv6:
-        source = next((address for address in addresses if ":" in address), "")
-        if not source:
+        if not (source := next((address for address in addresses if ":" in address), "")):
             source = _LINK_LOCAL
             messages += _address_messages(index, source, deprecated=True)
         messages.append(netlink.default_route_message(index, socket.AF_INET6, source))

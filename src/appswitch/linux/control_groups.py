@@ -85,8 +85,7 @@ def has_own(group: ControlGroup, run_dir: str) -> bool:
 
 def leave_and_remove(run_dir: str) -> None:
     """Leave the group of the switch of `run_dir` if this process is in it, and remove the group once it is empty."""
-    group = own()
-    if group is None:
+    if (group := own()) is None:
         return
     if os.path.basename(group.path) != directory_name(run_dir):
         for ancestor in group.ancestors():  # an earlier switch's group, which its ptrace helpers kept alive

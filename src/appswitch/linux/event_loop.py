@@ -47,8 +47,7 @@ class EventLoop(Timers):
             timeout = next_timer
         ready_fds = self._epoll.poll(timeout, 256)
         for fd, events in ready_fds:
-            callback = self._callbacks.get(fd)
-            if callback is not None:
+            if (callback := self._callbacks.get(fd)) is not None:
                 self.call(callback, events)
         if self._timers:
             self.run_timers(self.now())

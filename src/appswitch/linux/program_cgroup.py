@@ -57,8 +57,7 @@ def _match_membership(pid: int) -> re.Match[bytes] | None:
 @contextmanager
 def entered(namespace: int, address: str = "") -> Iterator[int]:
     """Move this process into a new group and yield its descriptor, then leave and remove the group. Raises OSError."""
-    own = control_groups.own()
-    if own is None:
+    if (own := control_groups.own()) is None:
         raise OSError(errno.ENOENT, "no cgroup2 file system is mounted")
     parent = own.mount + own.path.rstrip("/")
     group = _enter(parent, f"{_PREFIX}{namespace}-{address}")

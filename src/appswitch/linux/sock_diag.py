@@ -197,8 +197,7 @@ def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:
             while netlink.recv(1 << 16, socket.MSG_DONTWAIT):
                 pass
         netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.DUMP, request, request_id))
-        answer = _read_reply(netlink, request_id)
-        if answer is not None:
+        if (answer := _read_reply(netlink, request_id)) is not None:
             return answer
     raise OSError(errno.EBUSY, os.strerror(errno.EBUSY))
 

@@ -36,8 +36,7 @@ Settings = dict[str, list[str]]
 
 def of_process(pid: int) -> dict[str, Settings]:
     """Return the settings of a process's slices and unit by name, outermost first. It is empty without systemd."""
-    units = units_in(read_text(f"/proc/{pid}/cgroup"))
-    if not units:
+    if not (units := units_in(read_text(f"/proc/{pid}/cgroup"))):
         return {}
     search_path = [*os.environ.get("SYSTEMD_UNIT_PATH", "").split(":"), *_SEARCH_PATH]
     directories = list(filter(os.path.isdir, search_path))

@@ -86,8 +86,7 @@ def http_request(check: Check, host: str, port: int) -> bytes:
 def http_failure(response: bytes) -> str | None:
     """Judge the start of an HTTP response. Return "" if it passes, the reason if it fails, or None if incomplete."""
     while b"\n" in response:
-        match = re.match(rb"HTTP/1\.[01] ([0-9]{3})\s", response)
-        if match is None:
+        if (match := re.match(rb"HTTP/1\.[01] ([0-9]{3})\s", response)) is None:
             return "the answer is not HTTP"
         if (status := int(match[1])) >= 200:
             return "" if status < 400 else f"HTTP status {status}"

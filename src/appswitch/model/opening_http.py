@@ -55,8 +55,7 @@ def host_of(data: bytes) -> str | None:
 def _normalize(value: bytes | None) -> str:
     if value is None:
         raise BadRequest("The request has no Host header: send one, such as NAME.localhost.")
-    authority = _AUTHORITY.fullmatch(value.strip(b" \t\r").lower())
-    if authority is None:
+    if (authority := _AUTHORITY.fullmatch(value.strip(b" \t\r").lower())) is None:
         raise BadRequest("The request's Host header is invalid: send NAME.localhost.")
     return authority[1].decode("ascii").removesuffix(".")
 

@@ -35,8 +35,7 @@ def _hostname(values: Values) -> str | None:
     given = values.one("--hostname")
     if given != "":
         return given
-    name = values.one("--name")
-    if name is None:
+    if (name := values.one("--name")) is None:
         raise UsageError("--hostname defaults to the program's name: give --name, or --hostname=NAME")
     return name
 

@@ -96,8 +96,7 @@ class Hosts:
         return self._sender.write(self.ring, row, *client, *server, tags, party)
 
     def peer(self, address: str) -> Peer:
-        peer = self._peers.get(address)
-        if peer is None:
+        if (peer := self._peers.get(address)) is None:
             if len(self._peers) >= _MAX_PEERS:
                 self._peers.popitem(last=False)
             peer = self._peers[address] = Peer()

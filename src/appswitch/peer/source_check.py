@@ -15,8 +15,7 @@ def check_source(table: Table, address: str, client: Party | None, *, opens: boo
     """
     if table.trust.authority() is None:
         return
-    host = table.trust.host_at(address)
-    if host is None:
+    if (host := table.trust.host_at(address)) is None:
         raise Unauthenticated("it did not come through the tunnel from a member")
     if (opens or client is not None) and not tunnel.may_speak_for(host, client):
         raise Unauthenticated(f"host {host} sent it for a client of another host")

@@ -105,8 +105,7 @@ class FlowTable:
 
     def find(self, owner: Owner, key: Key, now: float) -> Hop | None:
         """Return the hop for a datagram and mark its flow as used. Return None if there is none, or it has expired."""
-        hop = self._hops[owner].get(key)
-        if hop is None:
+        if (hop := self._hops[owner].get(key)) is None:
             return None
         if hop.flow.expires_at <= now:
             self.drop(hop.flow)

@@ -222,8 +222,7 @@ class UdpRouter:
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
         """Forward a program's UDP packet, or refuse it. Return True if it had to be routed, which is costly."""
         now = time.monotonic()
-        key = packets.key(packet)
-        if key is None:  # a later fragment follows the first one
+        if (key := packets.key(packet)) is None:  # a later fragment follows the first one
             if fragment_state := program.fragments.get(packets.fragment_key(packet)):
                 self._send(program, packet, *fragment_state, now=now)
             return False
@@ -481,12 +480,10 @@ class UdpRouter:
 
     def on_icmp_error(self, program: RelayProgram, packet: Packet) -> None:
         """Pass an ICMP error from a receiver's namespace on to the sender of the datagram."""
-        error = parse_icmp_error(packet)
-        if error is None:
+        if (error := parse_icmp_error(packet)) is None:
             return
         reply = error.quoted.reversed()
-        hop = self._flows.find(program.id, reply.key(), time.monotonic())
-        if hop is None:
+        if (hop := self._flows.find(program.id, reply.key(), time.monotonic())) is None:
             return
         if isinstance(hop.to, RelayProgram):
             # The sender's datagram was the reverse of a reply as it would be delivered.

@@ -72,8 +72,7 @@ class EgressConversations:
     def _on_receive(self, egress_socket: EgressSocket, address: Address, payload: bytes | None, code: int) -> None:
         """Deliver a datagram from outside to the program, or the errno `code` if `payload` is None."""
         host, port = address
-        ports = egress_socket.peers.get(host)
-        if not ports:
+        if not (ports := egress_socket.peers.get(host)):
             return
         hop: Hop | None = ports.get(port)
         if payload is None:

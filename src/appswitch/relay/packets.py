@@ -283,8 +283,7 @@ def pseudo_sum(source: bytes, destination: bytes, length: int) -> int:
 
 def udp_reply(packet: Packet, payload: bytes) -> bytes | None:
     """Build the reply to the datagram in `packet`. Return None if there is no datagram, or `payload` is too long."""
-    request = packet.datagram
-    if request is None:
+    if (request := packet.datagram) is None:
         return None
     return udp(packet.destination, request.port, packet.source, request.source_port, payload)
 

@@ -194,8 +194,7 @@ class Relay:
                 break
             budget -= 1
             if fast_path is not None:
-                cost = fast_path.forward(frame, now, budget > 0)
-                if cost:
+                if cost := fast_path.forward(frame, now, budget > 0):
                     budget -= cost - 1
                     continue
                 fast_path.flush()
@@ -237,8 +236,7 @@ class Relay:
 
     def _refuse(self, program: RelayProgram, packet: packets.Packet) -> None:
         """Reject a packet that the relay does not forward, with an ICMP error or a TCP reset."""
-        refusal = packets.refusal(packet)
-        if refusal is None:
+        if (refusal := packets.refusal(packet)) is None:
             return
         self._stats.add("datagrams_refused")
         subject = (packet.protocol, packet.destination, packet.port)

@@ -143,8 +143,7 @@ class RemoteConversations:
                 return
         elif isinstance(hop.flow.peer, RemotePeer):
             hop.flow.peer.address = address
-        rewrite = hop.rewrite
-        if rewrite is None:  # a cached denial
+        if (rewrite := hop.rewrite) is None:  # a cached denial
             self.relays.send(hop.flow.peer, b"", kind=datagram.DENIED)
             return
         # Like the kernel, fragment a packet that exceeds the device's MTU. Fragments need a complete checksum.
@@ -237,8 +236,7 @@ class RemoteConversations:
         # A gateway may use the IPv4 address of a program with an IPv6 virtual IP; `_check_receiver` verifies that.
         if program is None or not (_is_from_outside(received) or program in self._programs_at(received.destination)):
             return Reason.PORT
-        refused = self._check_receiver(program, received)
-        if refused is None:
+        if (refused := self._check_receiver(program, received)) is None:
             return program
         reason, rule = refused
         if reason is Reason.HOST:

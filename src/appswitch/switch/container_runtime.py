@@ -151,8 +151,7 @@ class _RuntimeCall:
         path, first_fd = bundle / "config.json", self._args.first_fd
         original = path.read_bytes()
         config = self.config = json.loads(original)
-        facts = engines.facts(self._args.container, bundle, config)
-        if facts is None:
+        if (facts := engines.facts(self._args.container, bundle, config)) is None:
             _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
@@ -285,8 +284,7 @@ class _RuntimeCall:
             init.release(to_init)
 
     def _switch(self) -> client.ControlConnection:
-        switch = client.connect(self._run_dir, uid=0)
-        if switch is None:
+        if (switch := client.connect(self._run_dir, uid=0)) is None:
             raise SwitchError("the switch has gone down: start it with `sudo appswitch up`, then try again")
         return switch
 

@@ -49,8 +49,7 @@ class RepeatLimiter:
     def admit(self, kind: Hashable, text: str, now: float) -> tuple[bool, list[str]]:
         """Return whether to write this line, and the summaries to write before it."""
         summaries = self.expire(now, kind)
-        window = self._windows.get(kind)
-        if window is None:
+        if (window := self._windows.get(kind)) is None:
             window = self._windows[kind] = _Window(text, now)
         window.count += 1
         if window.count <= window.limit:

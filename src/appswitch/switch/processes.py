@@ -67,8 +67,7 @@ def fork(
     """
     parent = os.getpid()
     gc.collect()  # otherwise garbage could close reused descriptors in the child
-    pid = os.fork()
-    if pid:
+    if pid := os.fork():
         return pid
     gc.freeze()  # the collector then copies no shared pages, and has less to scan at the next fork
     code = 1

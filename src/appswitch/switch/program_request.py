@@ -101,8 +101,7 @@ def _gateway_names(values: Sequence[str]) -> tuple[str, ...]:
 
 
 def _gateway_ports(texts: Sequence[str]) -> tuple[GatewayPort, ...]:
-    ports = tuple(dict.fromkeys(map(publication.parse, texts)))
-    if not ports:
+    if not (ports := tuple(dict.fromkeys(map(publication.parse, texts)))):
         raise Refusal("--at says where --expose publishes: add --expose GATEWAYPORT:PORT")
     if len({port.name for port in ports}) < len(ports):
         raise Refusal("--expose takes a port of the gateways twice: give each once")

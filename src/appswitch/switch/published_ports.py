@@ -109,8 +109,7 @@ def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[Pr
         for index, place in enumerate(places):
             if place.by_host:
                 _check_privilege(place, uid)  # sharing a port must not bypass this check
-            fd = _shared(place, entry, others)
-            if fd is None:
+            if (fd := _shared(place, entry, others)) is None:
                 fd = _bind(place, uid, optional=index > 0)
             if fd is not None:
                 entry.fds.setdefault("ports", []).append(fd)

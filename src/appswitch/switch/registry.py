@@ -155,8 +155,7 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
 
 def _check_application(identity: Identity, others: Iterable[Identity]) -> None:
     """Raise Refusal if a program of another application file has the virtual IP: the two would share a loopback."""
-    files = app_tags.file_digests(identity.tags)
-    if not files:
+    if not (files := app_tags.file_digests(identity.tags)):
         return
     for other in others:
         if other.vip == identity.vip and app_tags.file_digests(other.tags) not in (set(), files):

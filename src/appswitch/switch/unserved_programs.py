@@ -39,8 +39,7 @@ def save_survivors(run_dir: RunDir, *, crashed: bool = False) -> None:
 
 def running(run_dir: RunDir) -> list[Row]:
     """Return the recorded programs that still have a process, each with a current `pid`."""
-    saved = _read(run_dir)
-    if not saved:
+    if not (saved := _read(run_dir)):
         return []
     namespaces = _namespaces()
     survivors = []

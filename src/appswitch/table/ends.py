@@ -105,8 +105,7 @@ class Ends:
 
     def find(self, cookie: int, paths: Iterable[str]) -> End | None:
         """Look up an end that was passed from another worker's program in the files at `paths`, and cache it."""
-        end = self._of_other_workers.get(cookie)
-        if end is None:
+        if (end := self._of_other_workers.get(cookie)) is None:
             for path in filter(os.path.exists, paths):
                 for stored in read_ends(path):
                     if stored.cookie == cookie:

@@ -80,8 +80,7 @@ class Recorder:
     def reached(self, program: int, reach: Reach, row: Service, transport: str, started_at: int) -> None:
         """Record a successful connect to the instance `row`. Faster than `add` if the decision `reach` is cached."""
         key = id(reach), id(row), transport
-        entry = self._entries.get(key)
-        if entry is None:
+        if (entry := self._entries.get(key)) is None:
             if len(self._entries) >= OTHERS_RING.records * 2:
                 self._entries.clear()
             entry = self._entries[key] = self.entry_of(program, reach, row, transport)._replace(keep_alive=(reach, row))
@@ -108,8 +107,7 @@ class Recorder:
         totals[total + 1 + microseconds.bit_length()] += 1
 
     def _entry(self, flow: Flow) -> Entry:
-        entry = self._entries.get(flow)
-        if entry is None:
+        if (entry := self._entries.get(flow)) is None:
             ring = self.allowed if flow.verdict == ALLOWED else self._others
             generation, reference = ring.generation, ring.describe(flow)
             if ring.generation != generation:

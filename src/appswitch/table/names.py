@@ -40,8 +40,7 @@ class TableDirectory:
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
         """Return whether a name has an instance that accepts other programs' connections at this port."""
-        vip = self._table.vip_of(name)
-        if vip is None:
+        if (vip := self._table.vip_of(name)) is None:
             return False
         rows, _ = self._table.lookup(vip, port, protocol)
         return any(row.state in OPEN and not row.own_only for row in rows)

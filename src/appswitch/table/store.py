@@ -25,22 +25,10 @@ from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import TCP, PeerEndpoint, Service
 from appswitch.model.states import DRAIN, HOST
 from appswitch.table import changes as watchers
-from appswitch.table import events, gateways
+from appswitch.table import codec, events, gateways
 from appswitch.table.claims import Claims, one_of_each_host, visible_rows
 from appswitch.table.cluster_ips import ClusterIps
-from appswitch.table.codec import (
-    OWN_HOST_ID,
-    decode_service,
-    encode_service,
-    host_id,
-    host_of_key,
-    pack,
-    read_service,
-    service_key,
-    service_prefix,
-    unpack,
-    vip_of_key,
-)
+from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
 from appswitch.table.denials import Denials
 from appswitch.table.instance_states import Marks
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
@@ -167,7 +155,7 @@ class Table:
         Instances whose claim to the IP has lost a conflict are visible only to clients with the same claim. `more` has
         local instances that are not in the table but must be treated as if they were.
         """
-        prefix = service_prefix(vip, port, proto)
+        prefix = codec.service_prefix(vip, port, proto)
         with self._env.begin() as txn:
             rows = [self.marks.applied(row, txn) for row in more] if more else []
             cursor = txn.cursor(self._services)  # `with_prefix` is inlined, because every connect comes here
@@ -198,7 +186,7 @@ class Table:
         key = service_key(row)
         with self._storage.transaction() as txn:
             row = self.marks.applied(row, txn)
-            before = txn.replace(key, encode_service(row), db=self._services)
+            before = txn.replace(key, codec.encode_service(row), db=self._services)
             txn.put(_ID.pack(row.program) + key, b"", db=self._own)
             self._generations.changed(row.vip, txn)
         self._notify_router([key])
@@ -222,7 +210,7 @@ class Table:
         """Delete the row at `key`. Return its event if it was a row of this host."""
         self._generations.changed(vip_of_key(key), txn)
         value = txn.pop(key, db=self._services)
-        if value is None or host_of_key(key) != OWN_HOST_ID:
+        if value is None or codec.host_of_key(key) != codec.OWN_HOST_ID:
             return []
         row = read_service(value)
         txn.delete(_ID.pack(row.program) + key, db=self._own)
@@ -260,7 +248,7 @@ class Table:
         wanted_id = host_id(host)
         with self._env.begin() as txn:
             keys = txn.cursor(self._services).iternext(keys=True, values=False)
-            return [bytes(key) for key in keys if host_of_key(key) == wanted_id]
+            return [bytes(key) for key in keys if codec.host_of_key(key) == wanted_id]
 
     def replace_host_rows(self, host: str, rows: Iterable[Service]) -> None:
         new: dict[bytes, Service | None] = {service_key(row): row for row in rows}
@@ -271,13 +259,13 @@ class Table:
         """Write another host's rows in batches; None deletes one. Raises ValueError unless all are that host's."""
         wanted_id = host_id(host)
         items = list(changes.items())
-        if wanted_id == OWN_HOST_ID or not all(
-            host_of_key(key) == wanted_id and (row is None or (row.host == host and service_key(row) == key))
+        if wanted_id == codec.OWN_HOST_ID or not all(
+            codec.host_of_key(key) == wanted_id and (row is None or (row.host == host and service_key(row) == key))
             for key, row in items
         ):
             raise ValueError(f"rows that are not of host {host!r}")
         for batch in self._storage.batches(items, BATCH_SIZE):
-            values = [None if row is None else encode_service(row) for _, row in batch]
+            values = [None if row is None else codec.encode_service(row) for _, row in batch]
             with self._storage.transaction() as txn:
                 for (key, _), value in zip(batch, values, strict=True):
                     if value is None:
@@ -308,14 +296,15 @@ class Table:
         with self._env.begin() as txn:
             hosts = self._claims.hosts(txn)
             hosts |= {str(unpack(value)[0]) for value in txn.cursor(self._relays).iternext(keys=False)}
-            hosts |= {read_service(value).host for value in one_of_each_host(txn.cursor(self._services), host_of_key)}
+            samples = one_of_each_host(txn.cursor(self._services), codec.host_of_key)
+            hosts |= {read_service(value).host for value in samples}
         return (hosts | self.records.hosts()) - {""}
 
     def counts(self) -> Counter[str]:
         """Return the number of rows of each other host."""
         with self._env.begin() as txn:
             keys = txn.cursor(self._services).iternext(keys=True, values=False)
-            count = Counter(map(host_of_key, keys))
+            count = Counter(map(codec.host_of_key, keys))
         return Counter({host: count[host_id(host)] for host in self.hosts()})
 
     def members(self) -> dict[str, dict[str, Any]]:

@@ -105,8 +105,7 @@ def parse(
             name, equals, value = arg[:2], arg[2:], arg[2:]
         else:
             name, equals, value = arg, "", ""
-        definition = known.get(name)
-        if definition is None:
+        if (definition := known.get(name)) is None:
             raise UnknownOption(name)
         if definition is HELP:
             return None

@@ -12,8 +12,7 @@ LOOPBACK = "127.0.0.1"
 def parse(text: str) -> tuple[str, int] | None:
     """Return the address and port of `PORT`, `ADDR:PORT` or `[ADDR]:PORT`, or None. The default address is loopback."""
     host, _, digits = text.rpartition(":")
-    port = whole(digits, 1, 65535)
-    if port is None:
+    if (port := whole(digits, 1, 65535)) is None:
         return None
     if host.lower() in ("", "localhost"):
         return LOOPBACK, port

@@ -50,8 +50,7 @@ class BacklogWaiters:
 
     def _run_waiter(self, cookie: int, key: int | None = None) -> None:
         """Run the waiter with this key unless it has already run. Without a key, run the oldest."""
-        waiting = self._waiting.get(cookie)
-        if waiting is None:
+        if (waiting := self._waiting.get(cookie)) is None:
             return
         callback = waiting.pop(next(iter(waiting)) if key is None else key, None)
         if not waiting:

@@ -99,8 +99,7 @@ class Epolls:
         Returns None if the socket may have a registration that cannot be moved: a fired EPOLLONESHOT, or one in a large
         epoll or among too many epolls. The caller owns the copies.
         """
-        candidates = self.containing(call, number, ours, MAX_EPOLLS_SEARCHED)
-        if not candidates:
+        if not (candidates := self.containing(call, number, ours, MAX_EPOLLS_SEARCHED)):
             return None if candidates is None else []
         matches: list[tuple[int, epoll.EpollItem]] = []
         inode = os.fstat(ours).st_ino

@@ -102,8 +102,7 @@ class Events(Timers):
         if self._idle and ready:
             self._on_activity()
         for handle, events in ready:
-            callback = self._callbacks.get(handle)
-            if callback is not None:
+            if (callback := self._callbacks.get(handle)) is not None:
                 self.guard(callback, events)
         return ready
 

@@ -74,8 +74,7 @@ class Handshakes:
 
     def escalate(self, cookie: int) -> None:
         """Pass a socket's handshake to Python, if it has one."""
-        handshake = self.by_cookie.pop(cookie, None)
-        if handshake is None:
+        if (handshake := self.by_cookie.pop(cookie, None)) is None:
             return
         try:
             self._take_over(handshake)

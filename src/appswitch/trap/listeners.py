@@ -282,8 +282,7 @@ class Listeners:
 
     def refused(self, row: Service) -> None:
         """Remove a row whose listener has refused a connect."""
-        listener = self._by_cookie.get(row.cookie)
-        if listener is None:
+        if (listener := self._by_cookie.get(row.cookie)) is None:
             self._table.delete_services([row])
         elif row.cookie in self.live():
             self._withdraw(listener)  # it was shut down, but the program still has it and may listen() again

@@ -138,8 +138,7 @@ class WorkerLoop:
         by_fd = self._by_fd
         while True:
             for fd, events in wait():
-                program = by_fd.get(fd)
-                if program is None:
+                if (program := by_fd.get(fd)) is None:
                     continue  # a callback has handled this event
                 if events & select.EPOLLIN:
                     self._trap(program)

@@ -38,8 +38,7 @@ def _host_namespace() -> bytes:
 def is_nested(sock: View) -> bool:
     """Return whether the socket belongs to a namespace that a program created."""
     namespace = namespace_of(sock)
-    nested = nested_namespaces.get(namespace)
-    if nested is None:
+    if (nested := nested_namespaces.get(namespace)) is None:
         if len(nested_namespaces) >= _MAX_CACHED:
             nested_namespaces.clear()
         nested = nested_namespaces[namespace] = not _is_outside(namespace) and not _has_device(sock)

@@ -36,8 +36,7 @@ class OptionOracle:
         programs set the same few options on every connection, so results for TCP's own level are cached.
         """
         key = (family, listening, level, name, value, uid)
-        answer = self._answers.get(key)
-        if answer is None:
+        if (answer := self._answers.get(key)) is None:
             reference = self.get(family, listening)
             try:
                 with acting_as(uid):
@@ -57,8 +56,7 @@ class OptionOracle:
 
     def get(self, family: int, listening: bool) -> socket.socket:
         """Return a reference socket with default settings."""
-        sockets = self._sockets.get((family, listening))
-        if sockets is None:
+        if (sockets := self._sockets.get((family, listening))) is None:
             sockets = self._sockets[family, listening] = _create_reference(family, listening)
         return sockets[0]
 

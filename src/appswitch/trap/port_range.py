@@ -75,8 +75,7 @@ class SourcePorts:
         self._by_address: dict[bytes, Iterator[int]] = {}
 
     def next(self, source: bytes) -> int:
-        ports = self._by_address.get(source)
-        if ports is None:
+        if (ports := self._by_address.get(source)) is None:
             if len(self._by_address) >= _MAX_ADDRESSES:  # 127.0.0.0/8 alone has more addresses than this
                 self._by_address.clear()
             rest = self._ports[random.randrange(len(self._ports)) :]

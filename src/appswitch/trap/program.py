@@ -256,8 +256,7 @@ class TrappedProgram:
 
     def group(self, tid: int) -> int:
         """Return the process id of a thread."""
-        pid = self._groups.get(tid)
-        if pid is None:
+        if (pid := self._groups.get(tid)) is None:
             if len(self._groups) >= _MAX_CACHED_THREADS:
                 self._groups.clear()
             pid = self._groups[tid] = pidfd.thread_group(tid)

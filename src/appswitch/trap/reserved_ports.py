@@ -61,8 +61,7 @@ class ReservedPorts:
 
     def when_free(self, program: TrappedProgram, port: int, call: Call, resume: Callable[[], object]) -> None:
         """Resume a call once no copy of a closed listener holds this port. Usually that is immediately."""
-        holding = self._closing_at(program, port)
-        if not holding:
+        if not (holding := self._closing_at(program, port)):
             resume()
             return
         waiting = self._pending.park(program, call)

@@ -136,8 +136,7 @@ class Ledger:
             return False
         subject, entry = self._check(statement)
         kind = statement[:1]
-        before = self._entries[kind].get(subject)
-        if before is not None:
+        if (before := self._entries[kind].get(subject)) is not None:
             if (before.rank, before.statement) > (entry.rank, entry.statement):
                 return False
             del self.statements[id_of(before.statement)]

@@ -33,8 +33,7 @@ def down(values: Values, args: list[str]) -> int:
     if not (is_ours and app_copy.is_live(copy, record)):
         print_stderr(app_copy.not_running_message(values, record))
     if is_ours:
-        survivors = _ask_runner(copy, record, keys, timeout)
-        if survivors is None:
+        if (survivors := _ask_runner(copy, record, keys, timeout)) is None:
             survivors = stop_without_runner(copy, keys, timeout, record)
     else:  # another folder's application has taken over the name
         survivors = stop_leftovers(copy, record, keys, timeout)

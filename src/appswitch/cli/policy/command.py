@@ -99,8 +99,7 @@ def _apply(values: Values, args: list[str]) -> int:
 
 
 def _rollback(values: Values, args: list[str]) -> int:
-    versions = ask(values, ManagePolicy(action="history"))
-    if not versions:
+    if not (versions := ask(values, ManagePolicy(action="history"))):
         raise SwitchError("no policy was applied yet, so there is nothing to roll back to")
     version = args[0] if args else str(versions[-1]["version"] - 1)
     text = 'default = "group"\n'
@@ -324,8 +323,7 @@ def _why_missing(member: Row, id_: str) -> str | None:
 
 def _current_policy(values: Values, inventory: Inventory) -> tuple[str | None, Policy | None]:
     """Return the ID and the compiled form of the policy in force, or two Nones if there is none."""
-    current = ask(values, ManagePolicy(action="show", version=None))
-    if not current:
+    if not (current := ask(values, ManagePolicy(action="show", version=None))):
         return None, None
     return current["id"], inventory.policy(reader.read_stored(current["text"]), f"policy {current['version']}")
 

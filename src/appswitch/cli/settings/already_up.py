@@ -242,8 +242,7 @@ def _upgrade(run_dir: RunDir) -> str:
         formats=[FORMAT, *EARLIER_FORMATS],
         version=__version__,
     )
-    connection = client.connect(run_dir, uid=os.geteuid())
-    if connection is None:
+    if (connection := client.connect(run_dir, uid=os.geteuid())) is None:
         raise SwitchError(f"the switch in {run_dir} has just stopped: try again")
     with connection:
         connection.request(request)

@@ -104,8 +104,7 @@ def sandbox_at(candidates: Iterable[Sandbox], address: bytes, viewer: Sandbox | 
     """
     best, best_rank = None, 0
     for sandbox in candidates:
-        attachment = sandbox.attachment(address)
-        if attachment is None:
+        if (attachment := sandbox.attachment(address)) is None:
             continue
         shares_network = viewer is not None and _attachment_on_same_network(viewer, attachment) is not None
         if sandbox.host:

@@ -100,8 +100,7 @@ class Access:
 
     def verdict(self, client: Party, server: Party, port: int, protocol: int, *, routed: bool = False) -> Verdict:
         key = client, server, port, protocol, routed
-        verdict = self._verdicts.get(key)
-        if verdict is None:
+        if (verdict := self._verdicts.get(key)) is None:
             if len(self._verdicts) >= _MAX_CACHED_VERDICTS:
                 self._verdicts.clear()
             verdict = self._verdicts[key] = decide(self.policy, *key)

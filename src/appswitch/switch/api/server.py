@@ -84,8 +84,7 @@ def _ask(run_dir: RunDir, caller: int, query: ControlRequest) -> Any:
     """Send `query` to the control socket on behalf of the user `caller`. Raises HttpRefusal if it fails."""
     query.on_behalf_of = caller
     try:
-        connection = client.connect(run_dir, uid=os.geteuid())
-        if connection is None:
+        if (connection := client.connect(run_dir, uid=os.geteuid())) is None:
             raise SwitchError("the switch is going down")
         with connection:
             return connection.request(query)["result"]

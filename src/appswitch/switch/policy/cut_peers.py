@@ -150,8 +150,7 @@ class PeerResolver:
         self, host: str, end: End, vip: bytes, real_peer: Address | None, thorough: bool
     ) -> list[PeerCandidate]:
         """Return the programs on `host` that may be the peer at the virtual IP `vip`."""
-        programs = self._programs[host]
-        if programs is None:
+        if (programs := self._programs[host]) is None:
             return self._from_table(host, end, vip, real_peer)
         if host == _THIS_HOST and (owners := self._local_peers(end, vip)):
             return [PeerCandidate(programs[number]) for number in owners]

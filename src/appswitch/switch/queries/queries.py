@@ -97,8 +97,7 @@ def summed(counts: Iterable[dict[str, int]]) -> dict[str, int]:
 
 def live_services(table: Table) -> list[Service]:
     """Return this host's services, without closed listeners: a worker removes their rows only some time later."""
-    rows = table.services()
-    if not rows:
+    if not (rows := table.services()):
         return []
     with sock_diag.open_socket() as netlink:
         listeners = sock_diag.unix_listeners(netlink)
@@ -161,8 +160,7 @@ def inspect(view: View, table: Table, request: Inspect) -> Row:
 
 
 def members(view: View, table: Table) -> list[Row]:
-    records = table.members()
-    if not records:
+    if not (records := table.members()):
         return []
     service_counts = table.counts()
     gateways = GatewayListing(table, view.host)

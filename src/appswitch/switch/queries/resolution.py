@@ -100,8 +100,7 @@ def _parse_target(
     name = entry.options.linked(name) if entry else name
     candidates = matches(table, name, client, entry.container if entry else None)
     name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
-    vip = table.vip_of(name)
-    if vip is None:
+    if (vip := table.vip_of(name)) is None:
         raise unknown_name_error(name, known_names(table, entries))
     return name, vip, port
 

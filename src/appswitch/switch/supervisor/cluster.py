@@ -106,8 +106,7 @@ class Cluster:
         self._children.start(self._router)
 
     def resume(self) -> None:
-        item = self._keeper.stored.get("cluster")
-        if item is not None:
+        if (item := self._keeper.stored.get("cluster")) is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self.node = LocalNode.from_document(item.document["node"])
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:

@@ -204,8 +204,7 @@ class Programs:
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
         client.fds = []
         entry.since = time.time()
-        fenced = self._isolation.worker_for(entry.identity.uid)
-        if fenced is None:
+        if (fenced := self._isolation.worker_for(entry.identity.uid)) is None:
             entry.worker = self.pool.assign(entry)
         else:
             entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
@@ -361,8 +360,7 @@ class Programs:
 
     def on_stall(self, child: Child, number: int, cause: str) -> None:
         """Move a program (0 if unknown) that has stalled its worker to a dedicated worker."""
-        worker = self._isolation.on_stall(child, number, cause)
-        if worker is None:
+        if (worker := self._isolation.on_stall(child, number, cause)) is None:
             return
         entry, successor = self._registry.entries[number], self._workers[worker]
         self._worker_fds.move(number, entry.worker, worker)

@@ -134,8 +134,7 @@ class SandboxTracker:
                 self._context.loop.call_later(_RETRY_DELAY, partial(self._refresh, [id_]))
 
     def _update(self, table: Table, id_: int) -> None:
-        members = self._members(id_)
-        if not members:
+        if not (members := self._members(id_)):
             if id_ in self._watches:
                 self._context.loop.close_later([self._watches.pop(id_)])
             table.sandboxes.put(id_, None)

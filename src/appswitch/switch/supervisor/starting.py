@@ -40,8 +40,7 @@ class StartingPrograms:
         return number in self._relay_timeouts
 
     def on_attached(self, number: int, role: str) -> None:
-        awaited = self._awaited.get(number)
-        if awaited is None:
+        if (awaited := self._awaited.get(number)) is None:
             return  # a restarted process has attached a running program
         awaited.discard(role)
         if role == "relay":

@@ -46,8 +46,7 @@ class Watchdog:
 
     def forget(self, child: Child) -> None:
         self._blocked.pop(child, None)
-        alarm = self._alarms.pop(child, None)
-        if alarm is not None:
+        if (alarm := self._alarms.pop(child, None)) is not None:
             self._loop.close_later([alarm])
 
     def _on_expiry(self, child: Child, alarm: int, _: int) -> None:

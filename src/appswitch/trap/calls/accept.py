@@ -55,10 +55,8 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
         cookie = cookie_of(sock)
-        listener = worker.listeners.of(cookie, sock)
-        if listener is None:
-            replacement = worker.listeners.replacement_for(cookie)
-            if replacement is None:
+        if (listener := worker.listeners.of(cookie, sock)) is None:
+            if (replacement := worker.listeners.replacement_for(cookie)) is None:
                 if is_nested(sock):
                     raise NestedNamespace
                 program.proceed(call)
@@ -100,8 +98,7 @@ def dequeue(worker: Worker, sock: Borrowed) -> tuple[int, Note] | None:
             fd = _accept(sock) if worker.is_only_worker else _accept_with_timeout(sock)
         except BlockingIOError:
             return None
-        dequeued = worker.receiver.receive(fd)
-        if dequeued is not None:
+        if (dequeued := worker.receiver.receive(fd)) is not None:
             return dequeued
 
 
@@ -248,12 +245,10 @@ def await_late_note(worker: Worker, carrier: int) -> None:
     def on_note(_: int) -> None:
         worker.events.unwatch(view(carrier), handle)
         del worker.receiver.late_carriers[carrier]
-        dequeued = worker.receiver.receive(carrier)
-        if dequeued is None:
+        if (dequeued := worker.receiver.receive(carrier)) is None:
             return
         server_fd, note = dequeued
-        listener = worker.listeners.at_path(path)
-        if listener is not None:
+        if (listener := worker.listeners.at_path(path)) is not None:
             deliver_established(worker, listener, server_fd, note)
         os.close(server_fd)
 

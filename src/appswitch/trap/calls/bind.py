@@ -54,8 +54,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             program.proceed(call)
             return
         raw = program.read(call, call.a1, length)
-        port = int.from_bytes(raw[2:4], "big")
-        if port:
+        if port := int.from_bytes(raw[2:4], "big"):
             worker.listeners.drop_closed(program, port)
             worker.listeners.reserved_ports.when_free(program, port, call, lambda: program.proceed(call))
             return

@@ -149,8 +149,7 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
     if end.kind == UNIX:
         if not end.in_progress:
             raise Failure(errno.EISCONN)
-        waiting = worker.connecting.get(end.cookie)
-        if waiting is not None:
+        if (waiting := worker.connecting.get(end.cookie)) is not None:
             if not os.get_blocking(sock.fileno()):
                 raise Failure(errno.EALREADY)
             waiting.park(program, call, sock)

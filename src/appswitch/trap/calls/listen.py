@@ -100,8 +100,7 @@ def _listen_again(
         options, inherited = existing.options, existing.inherited
         worker.listeners.drop(existing)
         _create_listener(worker, program, call, native, held, existing.family, backlog)
-        successor = worker.listeners.replacement_for(cookie_of(native))
-        if successor is not None:
+        if (successor := worker.listeners.replacement_for(cookie_of(native))) is not None:
             worker.listeners.mark_replacement(successor, existing.cookie)
             successor.options, successor.inherited = options, inherited
             listener_options.publish_window(successor.cookie, options)

@@ -184,8 +184,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, 
     flags = flags_of(call)
     if flags & ~VALID_FLAGS:
         raise Failure(errno.EINVAL)
-    accepted = program.undelivered.pop(cookie_of(sock), None)
-    if accepted is None:
+    if (accepted := program.undelivered.pop(cookie_of(sock), None)) is None:
         if sock.getsockopt(SOL_SOCKET, SO_ACCEPTCONN) and not handoff.poll_now(sock.fileno()):
             if not os.get_blocking(sock.fileno()):
                 raise Failure(errno.EAGAIN)

@@ -66,8 +66,7 @@ def is_netfilter(level: int, name: int) -> bool:
 
 def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
-    emulated = _emulated_socket(worker, program, call, level, name)
-    if emulated is None:
+    if (emulated := _emulated_socket(worker, program, call, level, name)) is None:
         program.proceed(call)
         return
     family, listening, options, cookie = emulated
@@ -242,8 +241,7 @@ def _emulated_socket(
             is_hidden = (level, name) == _PEERNAME or (end.kind in (REMOTE, INGRESS) and (level, name) == _DOMAIN)
             is_emulated = end.kind == UNIX or (not setting and is_hidden)
             return (end.family, False, end.options, cookie) if is_emulated else None
-        listener = worker.listeners.of(cookie, sock)
-        if listener is not None:
+        if (listener := worker.listeners.of(cookie, sock)) is not None:
             return listener.family, True, listener.options, cookie
         if (
             setting

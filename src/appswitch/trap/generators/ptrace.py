@@ -54,8 +54,7 @@ class PtraceGenerator:
             self._request(protocol.HELLO, 0, fds=[theirs.fileno(), file.fileno()])
 
     def receive(self) -> Call | None:
-        data = self._link.recv(protocol.CALL.size, socket.MSG_DONTWAIT)
-        if not data:
+        if not (data := self._link.recv(protocol.CALL.size, socket.MSG_DONTWAIT)):
             return None
         *fields, installed = protocol.CALL.unpack(data)  # `installed` is the serial number of the last installation
         call = Call._make(fields)

@@ -196,8 +196,7 @@ class OpenedPorts:
         if rows and not allowed:
             self._refuse(client, opening_http.denied(name))
             return
-        full = self._deliver(client, allowed)
-        if full is None:  # delivered
+        if (full := self._deliver(client, allowed)) is None:  # delivered
             self._leave(client)
         elif not full:  # no listener is open
             self._refuse(client, opening_http.not_listening(name, (target.opening.port for target in names[name])))

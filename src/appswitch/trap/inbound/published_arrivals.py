@@ -77,8 +77,7 @@ class PublishedPorts:
     def publish(self, worker: Worker, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
         """Take ownership of a program's bound ports. Its listeners may already exist."""
         for endpoint, fd in ports.items():
-            published = self._ports.get((program.identity.vip, endpoint, 0))
-            if published is None:
+            if (published := self._ports.get((program.identity.vip, endpoint, 0))) is None:
                 published = self._add(worker, PublishedPort(endpoint, program.identity.vip, view(fd), engine_program=0))
             else:
                 os.close(fd)
@@ -225,8 +224,7 @@ class PublishedPorts:
                 local = engine_ports.local_address(container, row, sock, client)
             return Note(INGRESS, client, port, local, row.port)
 
-        full = deliver(worker, sock, client, ordered, note_for)
-        if full is None:  # delivered
+        if (full := deliver(worker, sock, client, ordered, note_for)) is None:  # delivered
             return True
         if full:
             published.held = accepted

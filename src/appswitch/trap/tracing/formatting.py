@@ -80,8 +80,7 @@ def address_of(raw: bytes) -> tuple[bytes, int] | None:
 
 
 def _address(raw: bytes, name_of: NameLookup) -> str:
-    decoded = address_of(raw)
-    if decoded is not None:
+    if (decoded := address_of(raw)) is not None:
         name = name_of(decoded[0])
         return show(*decoded) + (f' "{name}"' if name else "")
     family = int.from_bytes(raw[:2], "little")

@@ -109,8 +109,7 @@ class TracingGenerator:
 
     def _line(self, call: Call, result: str, code: int | None, accepted: End | None = None) -> str | None:
         """Format the line for a call that is about to be answered. `code` is None if the kernel will execute it."""
-        entry = self._lookup(call)
-        if entry is None:
+        if (entry := self._lookup(call)) is None:
             return None
         elapsed_us = round((time.monotonic() - entry.started_at) * 1e6)
         if code is None:
@@ -134,8 +133,7 @@ class TracingGenerator:
 
     def _trace_interrupted(self, tid: int) -> None:
         """Trace a thread's open call as interrupted, because a signal or the thread's exit has ended it."""
-        entry = self._open.pop(tid, None)
-        if entry is not None:
+        if (entry := self._open.pop(tid, None)) is not None:
             elapsed_us = round((time.monotonic() - entry.started_at) * 1e6)
             text = formatting.call_text(entry.call, entry.given, b"", self._name)
             self._write_line(tid, f"{text} = ? <interrupted, within {elapsed_us} µs>")

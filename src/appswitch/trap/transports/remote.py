@@ -267,8 +267,7 @@ def _wait(
 
     def check() -> None:
         nonlocal outcome
-        outcome = dialer.check(ours)
-        if outcome is not None:
+        if (outcome := dialer.check(ours)) is not None:
             worker.remote_connects.forget(cookie_of(ours))
             with closing(ours), waiting:
                 done(outcome, ours)
@@ -304,8 +303,7 @@ class _BackgroundDial:
         self._check()
 
     def _check(self) -> None:
-        outcome = self._dialer.check(self._sock)
-        if outcome is None:
+        if (outcome := self._dialer.check(self._sock)) is None:
             if self._dialer.more:
                 self._timer.start(self._dialer.deadline - time.monotonic())
             return
@@ -358,8 +356,7 @@ def answer_error(
             if not is_failing_over:  # the program asks too early, or the kernel's answer is final
                 _stop_tracking_if_done(worker, cookie, ours, dialer)
                 return False
-            outcome = dialer.check(ours)
-            if outcome is None:
+            if (outcome := dialer.check(ours)) is None:
                 waiting = _wait(worker, program, call, dialer, ours, done)
                 waiting.until(time.monotonic() + FAILOVER_GRACE, partial(worker.handle, too_slow, program, call))
                 return True
@@ -396,8 +393,7 @@ def _stop_tracking_if_done(worker: Worker, cookie: int, sock: _socket.socket, di
 
 def connect_again(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
     """Answer a repeated connect() on an installed socket. Returns False if no failover is left to try."""
-    dialer = worker.remote_connects.get(end.cookie)
-    if dialer is None:
+    if (dialer := worker.remote_connects.get(end.cookie)) is None:
         return False
     if not dialer.is_unattended():
         raise Failure(errno.EALREADY)

@@ -44,8 +44,7 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) 
     """Connect the caller's socket inside its namespace, deliver the accepted socket, and answer with the result."""
     program, call = attempt.program, attempt.call
     key, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
-    acceptor = program.acceptors.get(key)
-    if acceptor is None:
+    if (acceptor := program.acceptors.get(key)) is None:
         raise Failure(errno.EADDRNOTAVAIL)
     _drain(acceptor)
     with _window_of(acceptor, attempt.window):
@@ -54,8 +53,7 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) 
         raise Failure(code)
     if not DELAYING.isdisjoint(program.touched.get(attempt.cookie, ())):
         _acknowledge(attempt.sock)
-    theirs = _accept_from(acceptor, attempt.sock)
-    if theirs is None:
+    if (theirs := _accept_from(acceptor, attempt.sock)) is None:
         raise Failure(errno.ECONNREFUSED)
     with theirs:
         end = attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=False)

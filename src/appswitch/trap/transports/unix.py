@@ -71,8 +71,7 @@ def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = Fa
         nonblocking = attempt.copy_settings(ours)
         # The end counts as connected only once the server has its peer. If this worker dies in between, the call is
         # repeated, and the next worker starts over.
-        end = _install(attempt, ours, note)
-        if end is None:
+        if (end := _install(attempt, ours, note)) is None:
             tcp.connect(attempt, deliver, note)
             return
         deliver(theirs.fileno(), to_server)

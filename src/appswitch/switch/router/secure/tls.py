@@ -126,8 +126,7 @@ class TlsTransport:
     @asynccontextmanager
     async def connect(self, host: certificates.CertifiedHost) -> AsyncIterator[TlsConnection]:
         """Connect to a member at its announced endpoint. Raises Untrusted if a different host answers."""
-        endpoint = self._identity.ledger.endpoint(host.key)
-        if endpoint is None:
+        if (endpoint := self._identity.ledger.endpoint(host.key)) is None:
             raise Untrusted("it has never announced an address")
         async with _connect((endpoint.address, endpoint.port), self._client, "") as link:
             if self._identity.ledger.authority.host(link.certificate).key != host.key:
