@@ -243,12 +243,10 @@ def _name(value: Any) -> str | None:
 
 def _tags(value: Any) -> Tags:
     _check(isinstance(value, list), "tags")
-    pairs = []
     for pair in value:
         _check(isinstance(pair, list) and len(pair) == 2 and all(isinstance(part, str) for part in pair), "a tag")
-        pairs.append((pair[0], pair[1]))
-    _check(sum(len(key.encode()) + len(text.encode()) + 2 for key, text in pairs) <= MAX_TAGS_SIZE + 2, "tags")
-    return tuple(pairs)
+    _check(sum(len(key.encode()) + len(text.encode()) + 2 for key, text in value) <= MAX_TAGS_SIZE + 2, "tags")
+    return tuple((key, text) for key, text in value)
 
 
 def _address(value: Any) -> str:

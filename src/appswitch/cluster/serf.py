@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 from typing import Any
 
 from appswitch.cluster.ring import KeyRefused, parse
-from appswitch.cluster.underlay import can_be_reached
+from appswitch.cluster.underlay import can_be_reached, is_address
 from appswitch.text.number import whole
 
 PORT = 7946  # Serf's default
@@ -95,10 +95,7 @@ def _address(text: str) -> Address:
     host = parts and (parts["ipv6"] or parts["ipv4"] or parts["bare"])
     port = parts and (parts["port6"] or parts["port4"])
     number = whole(port or str(PORT), 1, 65535)
-    try:
-        address = str(ipaddress.ip_address(host or ""))
-    except ValueError:
-        address = ""
+    address = str(ipaddress.ip_address(host)) if host and is_address(host) else ""
     if number is None or not address or not can_be_reached(address):
         raise SerfRefused(f"--serf-join takes an agent's address and port, such as 10.0.0.5:{PORT}, not {text!r}")
     return address, number

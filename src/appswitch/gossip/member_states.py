@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable, Iterable
+from dataclasses import InitVar, dataclass
 
 from appswitch.gossip import wire
 from appswitch.gossip.effect import MemberChanged
@@ -21,25 +22,21 @@ from appswitch.gossip.wire import Alive, Dead, MemberEntry, Message, PushPull, S
 _MAX_DEPARTED = 4096
 
 
+@dataclass(eq=False, repr=False)
 class Roster:
-    """All members as this one sees them. Changes are broadcast, and reported to the application, through `outbox`."""
+    """All members as this one sees them. Changes are broadcast, and reported to the application, through `_outbox`."""
 
-    def __init__(
-        self,
-        settings: NodeSettings,
-        advertise: Address,
-        outbox: Outbox,
-        health: LocalHealth,
-        rng: random.Random,
-        count: Callable[[str, int], None],
-        now: float,
-    ) -> None:
-        self._settings = settings
+    _settings: NodeSettings
+    advertise: InitVar[Address]
+    _outbox: Outbox
+    _health: LocalHealth
+    _rng: random.Random
+    _count: Callable[[str, int], None]
+    now: InitVar[float]
+
+    def __post_init__(self, advertise: Address, now: float) -> None:
+        settings = self._settings
         self._timings = settings.timings
-        self._outbox = outbox
-        self._health = health
-        self._rng = rng
-        self._count = count
         versions = bytes([1, 5, 2, *settings.versions])  # memberlist's protocol: minimum, maximum, current
         raw = pack_address(advertise[0])
         self.local = MemberRecord(settings.name, raw, *advertise, settings.meta, versions, 1, MemberState.ALIVE, now)
@@ -98,8 +95,7 @@ class Roster:
         if not self._settings.admits(message.node, address):
             return
         if record is not None and message.incarnation <= record.incarnation:
-            moved = record.endpoint != (address, message.port)
-            if not moved:
+            if record.endpoint == (address, message.port):
                 return
             if not self._may_reclaim(record, now):
                 if record.reachable and message.incarnation == record.incarnation:

@@ -163,10 +163,9 @@ class Node:
         if self._timer is not None:
             self._timer.cancel()
         self._unbind()
-        tasks = list(self._tasks)
-        for task in tasks:
+        for task in self._tasks:
             task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await asyncio.gather(*self._tasks, return_exceptions=True)
 
     def broadcast(self, payload: bytes, *, about: str | None = None, relay: bool = False) -> None:
         """Broadcast a user message: immediately to a few members, and by gossip to the rest. See `Core.broadcast`."""

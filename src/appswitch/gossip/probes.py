@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import InitVar, dataclass, field
 
 from appswitch.gossip import wire
 from appswitch.gossip.lifeguard import LocalHealth
@@ -56,27 +56,21 @@ class _Relay:
     deadline: float  # first for sending the nack, then for forwarding a late ack
 
 
+@dataclass(eq=False, repr=False)
 class Prober:
-    def __init__(
-        self,
-        settings: NodeSettings,
-        roster: Roster,
-        outbox: Outbox,
-        health: LocalHealth,
-        rng: random.Random,
-        count: Callable[[str, int], None],
-        stream_ping: Callable[[Address, Ping, float], None],
-        now: float,
-    ) -> None:
-        self._timings = settings.timings
-        self._max_relays = settings.limits.relays
-        self._roster = roster
-        self._outbox = outbox
-        self._health = health
-        self._count = count
-        self._stream_ping = stream_ping
-        self._seq = rng.getrandbits(32)
-        self._next_probe_at = now + rng.uniform(0, self._timings.probe_interval)
+    _settings: NodeSettings
+    _roster: Roster
+    _outbox: Outbox
+    _health: LocalHealth
+    _rng: random.Random
+    _count: Callable[[str, int], None]
+    _stream_ping: Callable[[Address, Ping, float], None]
+    now: InitVar[float]
+
+    def __post_init__(self, now: float) -> None:
+        self._timings = self._settings.timings
+        self._seq = self._rng.getrandbits(32)
+        self._next_probe_at = now + self._rng.uniform(0, self._timings.probe_interval)
         self._index = 0
         self._probe: _Probe | None = None
         # Probes for others by our sequence number, ordered by deadline: before their nack is due, and after it.
@@ -151,7 +145,7 @@ class Prober:
             if message.nack:
                 self._outbox.post_together([wire.encode(Nack(message.seq))], requester)
             return
-        if len(self._relays) + len(self._late_relays) >= self._max_relays:
+        if len(self._relays) + len(self._late_relays) >= self._settings.limits.relays:
             self._count("gossip_busy", 1)
             return
         seq = self._new_seq()

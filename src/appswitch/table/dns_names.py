@@ -8,6 +8,7 @@ from __future__ import annotations
 import logging
 import mmap
 import os
+from contextlib import suppress
 from ipaddress import ip_address
 
 from appswitch.linux.clock import now
@@ -47,12 +48,9 @@ class DnsNameWriter:
 
 def read(directory: str) -> dict[tuple[str, str], str]:
     """Map each client and address to the name that the client resolved last."""
-    try:
-        with open(f"{directory}/{_FILE}", "rb") as file:
-            if os.fstat(file.fileno()).st_size != _LAYOUT.end:
-                return {}
+    with suppress(FileNotFoundError), open(f"{directory}/{_FILE}", "rb") as file:
+        if os.fstat(file.fileno()).st_size == _LAYOUT.end:
             reading = history.read(file.fileno(), _LAYOUT, {})
-    except FileNotFoundError:
-        return {}
-    rows = (reading.descriptions[key] for _, key, _ in reading.records)
-    return {(client, address): name for client, address, name in rows}
+            rows = (reading.descriptions[key] for _, key, _ in reading.records)
+            return {(client, address): name for client, address, name in rows}
+    return {}

@@ -11,6 +11,7 @@ import asyncio
 import logging
 import random
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch import __version__
@@ -47,29 +48,26 @@ _COUNTERS = {
 }
 
 
+@dataclass(eq=False, repr=False)
 class SerfMember:
-    """The Serf gossip node and its callbacks. `on_member_change` gets the name of one that joined, left or failed."""
+    """The Serf gossip node and its callbacks."""
 
-    node: Node  # set by `start`
+    _settings: SerfSettings
+    _name: str
+    _label: str
+    _timings: Timings
+    _add_to_counter: Callable[[str, int], None]
+    _on_keys_changed: Callable[[tuple[bytes, ...]], None]
+    _on_member_change: Callable[[str], None]  # gets the name of a member that joined, left or failed
+    node: Node = field(init=False)  # set by `start`
 
-    def __init__(
-        self,
-        settings: SerfSettings,
-        name: str,
-        label: str,
-        timings: Timings,
-        count: Callable[[str, int], None],
-        on_keys_changed: Callable[[tuple[bytes, ...]], None],
-        on_member_change: Callable[[str], None],
-    ) -> None:
-        self._settings, self._name, self._timings, self._add_to_counter = settings, name, timings, count
-        self._on_keys_changed, self._on_member_change = on_keys_changed, on_member_change
-        self._tags = {"role": "appswitch", "appswitch": __version__, "cluster": label}
-        self._protocol = SerfProtocol(name, self._tags, settings.keys)
+    def __post_init__(self) -> None:
+        self._tags = {"role": "appswitch", "appswitch": __version__, "cluster": self._label}
+        self._protocol = SerfProtocol(self._name, self._tags, self._settings.keys)
         self._reached: set[Address] = set()
         self._name_by_address: dict[Address, str] = {}  # the names of the live members, by address
         self._last_error = ""  # the last join error, so that it is logged only once
-        self.port = settings.port
+        self.port = self._settings.port
 
     async def start(self, address: str, wildcard: str) -> None:
         """Start the gossip node. Raises OSError if the port cannot be bound."""
