@@ -22,6 +22,7 @@ from appswitch.app.status import InstanceStatus
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.linux import procfs
 
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
@@ -42,7 +43,7 @@ class CopyRecord(NamedTuple):
 
     @property
     def is_of_this_boot(self) -> bool:
-        return self.boot == _read_id(_BOOT_ID)
+        return self.boot == procfs.read_text(_BOOT_ID).strip()
 
 
 class StateDir:
@@ -60,9 +61,9 @@ class StateDir:
             fd = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
         except OSError as error:
             raise self.unusable_error(error) from None
-        with suppress(BlockingIOError, FileNotFoundError):
+        with suppress(BlockingIOError):
             fcntl.flock(fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if os.path.samestat(os.fstat(fd), os.stat(self.path / "lock")):  # unless pruned meanwhile
+            if paths.is_same_file(fd, str(self.path / "lock")):  # unless pruned meanwhile
                 return fd
         os.close(fd)
         return None
@@ -110,7 +111,7 @@ class StateDir:
     def write(self, record: CopyRecord) -> None:
         """Save the status, without fsync because the parts do not survive a crash. Needs the lock. Raises OSError."""
         document = record._asdict() | {"parts": [row._asdict() for row in record.parts]}
-        document["boot"] = record.boot or _read_id(_BOOT_ID)
+        document["boot"] = record.boot or procfs.read_text(_BOOT_ID).strip()
         (self.path / "status.new").write_text(json.dumps(document))
         os.replace(self.path / "status.new", self.path / "status.json")
 
@@ -144,13 +145,6 @@ def prune(run_dir: RunDir, environ: Mapping[str, str]) -> None:
 
 def _base_dir(run_dir: RunDir, environ: Mapping[str, str]) -> Path:
     """Return a directory unique to the host and switch: hosts may share a home, and a user may run several switches."""
-    machine = _read_id("/etc/machine-id") or socket.gethostname()
+    machine = procfs.read_text("/etc/machine-id").strip() or socket.gethostname()
     switch = hashlib.sha256(os.fsencode(f"{machine} {os.geteuid()} {os.path.realpath(run_dir.path)}")).hexdigest()
     return Path(paths.user_state(environ)).absolute() / "apps" / switch[:12]
-
-
-def _read_id(path: str) -> str:
-    try:
-        return Path(path).read_text(errors="replace").strip()
-    except OSError:
-        return ""

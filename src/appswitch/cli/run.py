@@ -209,8 +209,7 @@ def _check_readable(path: str, switch: ControlConnection) -> None:
 def find_or_start_switch(run_dir: str | None, request: RegisterProgram | None = None) -> ControlConnection:
     """Connect to the switch. If none is up, start one in the background, unless it would refuse `request`."""
     uid = os.geteuid()
-    connection = client.find(run_dir, os.environ, uid)
-    if connection is not None:
+    if (connection := client.find(run_dir, os.environ, uid)) is not None:
         return connection
     new_dir = client.run_dir_for(run_dir, os.environ, uid)
     if request is not None:

@@ -79,16 +79,15 @@ def _start_switch(release: Path, settings: Mapping[str, str], *, upgrade: bool) 
     """Start the switch, as a systemd unit if possible, or upgrade the running one."""
     command = release / "bin/appswitch"
     run_dir = RunDir(settings.get(paths.RUN_DIR_VARIABLE, paths.SYSTEM_RUN_DIR))
-    if (connection := client.connect(run_dir, uid=0)) is not None:
-        connection.close()
+    is_up = client.is_up(run_dir, uid=0)
     if host.has_systemd():
         text = unit((release / UNIT_TEMPLATE).read_text(), command, settings)
-        if upgrade or connection is None or not _UNIT.exists() or _UNIT.read_text() != text:
+        if upgrade or not is_up or not _UNIT.exists() or _UNIT.read_text() != text:
             storage.write_atomically(str(_UNIT), text.encode())
             host.run("systemctl", "daemon-reload")
             host.run("systemctl", "enable", _UNIT.name)
             host.run("systemctl", "restart", _UNIT.name)  # upgrades a running switch in place
-    elif connection is None:
+    elif not is_up:
         host.run(command, "up")
     elif upgrade:
         host.run(command, "up", "--upgrade", "--keep-settings")

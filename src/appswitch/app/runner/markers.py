@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Collection, Mapping
+from dataclasses import dataclass, field
 
 from appswitch.app.command import run_command
 from appswitch.app.plan import MANAGED_OPTION, identity_options
@@ -22,22 +23,18 @@ _COMMAND = ("/bin/sh", "-c", "read -r _", "appswitch-app-marker")
 _MIN_LIFETIME = 1.0
 
 
+@dataclass(eq=False)
 class Markers:
     """The markers of one runner. `report` logs a message; it takes a part's key, an instance's name and the text."""
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        run_dir: RunDir,
-        copy_digest: str,
-        stopper: Stopper,
-        report: Callable[[str, str, str], None],
-        on_exit: Callable[[], None],
-    ) -> None:
-        self._loop, self._run_dir, self._copy_digest, self._stopper = loop, run_dir, copy_digest, stopper
-        self._report, self._on_exit = report, on_exit
-        self.running: dict[str, PartProcess] = {}
-        self._failed: set[str] = set()
+    _loop: EventLoop
+    _run_dir: RunDir
+    _copy_digest: str
+    _stopper: Stopper
+    _report: Callable[[str, str, str], None]
+    _on_exit: Callable[[], None]
+    running: dict[str, PartProcess] = field(default_factory=dict)
+    _failed: set[str] = field(default_factory=set)
 
     def update(self, wanted: Mapping[str, str], env: Mapping[str, str]) -> None:
         """Start and stop markers to match `wanted`, which maps each marker's name to the key of its part."""

@@ -103,17 +103,17 @@ def ports(facts: HostFacts) -> Iterator[Finding]:
 
 def tunnel(facts: HostFacts) -> Iterator[Finding]:
     """Check this host's certificate and its tunnels to the other members of a secure cluster."""
-    rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left"]
+    rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left" and not row["own"]]
     problems = facts.status.get("trust_problems", ()) if facts.status else _stored_problems(facts)
     yield from (from_message(PROBLEM, problem) for problem in problems)
-    for row in (row for row in rows if row["tunnel"]["state"] == "down" and not row["own"]):
+    for row in (row for row in rows if row["tunnel"]["state"] == "down"):
         yield Finding(
             PROBLEM,
             f"the tunnel to {row['name']} ({row['tunnel']['endpoint']}) is down",
             f"check that its switch is up; in its firewall, open TCP and UDP port {row['tunnel']['port']}, and all "
             f"input on {DEVICES}",
         )
-    if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up" and not row["own"]]:
+    if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up"]:
         more = f" and {len(up) - 8} more" if len(up) > 8 else ""
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")
 

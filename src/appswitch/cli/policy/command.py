@@ -84,8 +84,7 @@ def _suggest(values: Values, _: list[str]) -> int:
 
 def _check(values: Values, args: list[str]) -> int:
     text = _read_policy(args[0])
-    connection = client.find(values.one("--run-dir"), os.environ, os.geteuid())
-    if connection is not None:
+    if (connection := client.find(values.one("--run-dir"), os.environ, os.geteuid())) is not None:
         connection.close()
     result = _review(values, args[0], text, live=connection is not None)
     return _finish(values, result, 1 if result["errors"] else 0)

@@ -7,6 +7,7 @@ it. It is `groups_only` if its host runs a version without policies.
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from ipaddress import IPv4Network
 from itertools import islice
 
@@ -130,12 +131,10 @@ def _parse_target(text: str) -> tuple[str, int, int]:
     """Parse NAME:PORT[/udp] into the name, port and protocol. Raises UsageError if it is malformed."""
     server, _, rest = text.rpartition(":")
     digits, _, protocol = rest.partition("/")
-    try:
+    with suppress(ValueError):
         port, last = values.ports(digits)
         if server and port == last:
             return server, port, values.protocol(protocol or "tcp")
-    except ValueError:
-        pass
     raise UsageError(f"write the service as NAME:PORT or NAME:PORT/udp, not as {text!r}")
 
 

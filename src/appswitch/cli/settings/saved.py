@@ -84,8 +84,7 @@ def summary(merged: Merged, saved: Mapping[str, SavedOption]) -> list[str]:
     if merged.restored:
         flags = " ".join(as_flag(key, merged.options[key].values) for key in merged.restored)
         messages.append(f"Restored from the last start: {flags} (`up --reset NAME` starts without one).")
-    changed = [key for key, new in merged.options.items() if key in saved and saved[key].values != new.values]
-    if changed:
+    if changed := [key for key, new in merged.options.items() if key in saved and saved[key].values != new.values]:
         messages.append(f"Changed to: {' '.join(as_flag(key, merged.options[key].values) for key in changed)}.")
     if merged.dropped:
         messages.append(f"No longer set: {', '.join(f'--{key}' for key in merged.dropped)}.")
