@@ -6,7 +6,6 @@ A *cookie* is a socket's SO_COOKIE. A descriptor's `number` is the one in the pr
 from __future__ import annotations
 
 import errno
-import fcntl
 import mmap
 import os
 from collections import OrderedDict
@@ -14,8 +13,7 @@ from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from socket import SOL_SOCKET, socket
 
-from appswitch.linux import pidfd, procfs, procmem, program_cgroup
-from appswitch.linux.capabilities import SIOCGSKNS
+from appswitch.linux import namespace, pidfd, procfs, procmem, program_cgroup
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.view import View, release, view
@@ -267,18 +265,16 @@ class TrappedProgram:
         link = f"socket:[{inode}]"
         group = self.group(call.tid)
         descriptors = [(group, n) for n in procfs.descriptors_of_kind(call.tid, link)]
-        namespace = procfs.network_namespace(call.tid)
+        netns = procfs.network_namespace(call.tid)
         for pid in procfs.processes():
-            if pid != group and procfs.network_namespace(pid) == namespace:
+            if pid != group and procfs.network_namespace(pid) == netns:
                 descriptors += [(pid, n) for n in procfs.descriptors_of_kind(pid, link)]
         return descriptors
 
     def threads(self) -> list[int]:
         """Return every thread in the program's network namespace."""
-        namespace_fd = fcntl.ioctl(next(iter(self.acceptors.values())).fileno(), SIOCGSKNS)
-        namespace = os.fstat(namespace_fd).st_ino
-        os.close(namespace_fd)
-        processes = (pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == namespace)
+        netns = namespace.of_socket(next(iter(self.acceptors.values())).fileno())
+        processes = (pid for pid in procfs.processes() if program_cgroup.namespace_of(pid) == netns)
         return [tid for pid in processes for tid in procfs.threads(pid)]
 
     def port_range(self) -> int:

@@ -15,12 +15,11 @@ from contextlib import ExitStack, closing, suppress
 from itertools import islice
 
 from appswitch.linux.acceptor import Acceptor
-from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.view import view
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.trap.calls import accept
-from appswitch.trap.program import cookie_of
+from appswitch.trap.program import cookie_of, namespace_of
 from appswitch.trap.worker import Worker
 
 TIMEOUT = 10.0
@@ -81,7 +80,7 @@ class QueueExport:
     def _admit(self, fd: int, _address: object) -> None:
         client = socket.socket(fileno=fd)
         # The directory keeps other users out. An accepted socket has its client's namespace: this rejects programs.
-        if len({sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) for sock in (client, self._sock)}) > 1:
+        if namespace_of(client) != namespace_of(self._sock):
             client.close()
             return
 

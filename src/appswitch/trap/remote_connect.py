@@ -14,6 +14,7 @@ import fcntl
 import os
 import socket
 from collections.abc import Callable, Sequence
+from contextlib import closing
 from socket import AF_INET6
 from typing import Final
 
@@ -189,15 +190,12 @@ class RemoteConnects:
         fd = copy_socket()
         done = fd < 0 or polls_left == 0
         if fd >= 0:
-            sock = _socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)
-            try:
+            with closing(_socket.socket(dialer.family, socket.SOCK_STREAM, 0, fd)) as sock:
                 if not tcp.has_failed(sock):
                     outcome = dialer.check(sock)
                     # After a failover it stays tracked, because the program may have seen the error and ask about it.
                     is_only_instance = not dialer.more and dialer.attempts == 1
                     done = done or outcome == 0 or (outcome is None and is_only_instance)
-            finally:
-                sock.close()
         if done:
             self.forget(cookie)
         else:

@@ -17,7 +17,6 @@ from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_REUSEA
 from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.linux.view import release
 from appswitch.trap import port_range
 from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
@@ -36,8 +35,7 @@ _DNS_PORT = 53
 
 def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
     length = as_int(call.a2)
-    sock = program.borrow(call, call.a0)
-    try:
+    with program.socket_of(call) as sock:
         family = sock.getsockopt(SOL_SOCKET, SO_DOMAIN)
         if family not in (AF_INET, AF_INET6) or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
             if family in (AF_INET, AF_INET6) and sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) == IPPROTO_UDP:
@@ -63,8 +61,6 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             with _recording_bind(worker, sock, cookie):
                 bind_ephemeral(worker, program, sock, raw)
         _reply(worker, program, call, cookie)
-    finally:
-        release(sock)
 
 
 def _apparent_family(worker: Worker, program: TrappedProgram, sock: Borrowed) -> int:

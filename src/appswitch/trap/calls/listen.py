@@ -14,6 +14,7 @@ import os
 import socket
 import struct
 import time
+from contextlib import closing
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import credentials, pidfd, sockaddr
@@ -127,8 +128,7 @@ def _create_listener(
         return
     flags = program.status_flags(call, number)
     instance = worker.listeners.new_instance(program)
-    unix_listener = _socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
-    try:
+    with closing(_socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as unix_listener:
         unix_listener.bind(_path(instance))
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:
@@ -154,8 +154,6 @@ def _create_listener(
         except BaseException:
             worker.listeners.drop(listener)
             raise
-    finally:
-        unix_listener.close()
     worker.compiled_maps.reply_when_current(program, call)
 
 
@@ -233,13 +231,10 @@ def _try_set(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
 
 def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
     """Install the Unix listener in a process that still has `native`, and return a copy. EBADF if it is closed."""
-    tid, number = listener.holder
+    if (copy := pidfd.copy_of(*listener.holder)) < 0:
+        raise Failure(errno.EBADF)
     try:
-        handle = pidfd.open_thread(tid)
-        try:
-            sock = view(pidfd.copy_descriptor(handle, number))
-        finally:
-            os.close(handle)
+        sock = view(copy)
         if cookie_of(sock) != listener.cookie:
             release(sock)
             raise ProcessLookupError

@@ -13,6 +13,7 @@ import logging
 import os
 import resource
 import time
+from collections import Counter
 from collections.abc import Callable
 from functools import partial
 
@@ -55,7 +56,7 @@ class Arrivals:
         max_fds, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
         self.headers = HeaderReader(min(MAX_WAITING, max_fds // 8), MAX_HEADERLESS)
         #: The number of connections that wait for queue space, by their listener's cookie.
-        self._queued: dict[int, int] = {}
+        self._queued: Counter[int] = Counter()
         #: Handles a readable real port. The C extension (`core`) replaces it, and calls `take` for what it declines.
         self.on_ready: Callable[[Worker, Listener], None] = self.take
 
@@ -115,16 +116,13 @@ class Arrivals:
 
     def deliver(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
         """Deliver an admitted connection. If the listener's queue is full, wait for space for a limited time."""
-        if not _try_deliver(worker, listener, sock, note):
-            self._queue(worker, listener, sock, note)
-
-    def _queue(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
+        if _try_deliver(worker, listener, sock, note):
+            return
         cookie = listener.cookie
-        queued = self._queued.get(cookie, 0)
-        if queued >= MAX_QUEUED:
+        if self._queued[cookie] >= MAX_QUEUED:
             _reject_overflow(worker, sock)
             return
-        self._queued[cookie] = queued + 1
+        self._queued[cookie] += 1
         deadline = time.monotonic() + QUEUE_TIMEOUT
 
         def retry() -> None:

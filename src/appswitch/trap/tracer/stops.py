@@ -76,5 +76,4 @@ class Stops:
 
     def _forget(self, tid: int) -> None:
         self._on_gone(tid)
-        if self._deferred:
-            self._deferred = deque(event for event in self._deferred if event[0] != tid)
+        self._deferred = deque(event for event in self._deferred if event[0] != tid)

@@ -14,7 +14,7 @@ import select
 import socket
 import sys
 from collections.abc import Callable
-from contextlib import nullcontext
+from contextlib import closing, nullcontext
 from socket import SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import routes, sockaddr
@@ -41,7 +41,7 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
     with nullcontext() if program.engine is None else program.engine.entered():
         address = _address(attempt.family, destination, port)
         new = _socket.socket(attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
-    try:
+    with closing(new):
         if program.identity.uid != os.geteuid():
             os.fchown(new.fileno(), program.identity.uid, -1)  # for firewall rules and services that check the owner
         nonblocking = attempt.copy_settings(new)
@@ -68,8 +68,6 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
             program.reply(call)
         else:
             wait_established(worker, program, call, os.dup(new.fileno()), lambda code: attempt.record(flow.ended(code)))
-    finally:
-        new.close()
 
 
 def _address(family: int, destination: bytes, port: int) -> bytes:

@@ -12,7 +12,7 @@ import os
 import select
 import socket
 from collections.abc import Callable
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
 from socket import SOL_SOCKET
 
@@ -40,11 +40,12 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
     if unix.is_possible(attempt, row.transport):
         ours, theirs = _connecting_pair()
-        try:
+        with ExitStack() as on_failure, ours:
+            on_failure.callback(theirs.close)
             worker.buffers.apply(theirs)
             attempt.copy_settings(ours)
             options = attempt.options()
-            if attempt.swap(ours):
+            if attempt.swap(ours):  # this fails if another process also has the socket
                 end = attempt.register_end(cookie_of(ours), UNIX, note, options, in_progress=True, connected=False)
                 finder = SocketFinder.of_call(attempt.program, attempt.call, ours)
                 waiting = QueuedConnect(worker, row, note, end, theirs, finder, attempt.recorder("unix"))
@@ -52,13 +53,8 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
                     attempt.program.fail(attempt.call, errno.EINPROGRESS)
                 else:
                     waiting.park(attempt.program, attempt.call, ours)
+                on_failure.pop_all()
                 return
-        except BaseException:
-            theirs.close()
-            raise
-        finally:
-            ours.close()
-        theirs.close()  # another process also has the socket
     if nonblocking or not attempt.program.generator.valid(attempt.call):
         tcp.connect(attempt, lambda fd, note: _deliver_later(worker, row, os.dup(fd), note), note)
     else:
