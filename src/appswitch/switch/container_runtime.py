@@ -125,7 +125,7 @@ class _RuntimeCall:
             self._create(Path(self._args.bundle).absolute())
             return
         bundle, pid = runc.read_state(self._args, self._init.parent)
-        config = self.config = _read(bundle / "config.json")
+        config = self.config = json.loads((bundle / "config.json").read_bytes())
         document = json.loads((bundle / _NOTES_FILE).read_bytes())
         if document is None:  # `create` left this container to runc
             self._run_runc([])
@@ -270,7 +270,7 @@ class _RuntimeCall:
         if not programs or (container := programs[-1].container) is None:
             raise Refusal("the switch that served this container has stopped, so it has no network: restart it")
         path = Path(self._args.process)
-        process = _read(path)
+        process = json.loads(path.read_bytes())
         if process.get("capabilities") is None:
             process["capabilities"] = config["process"].get("capabilities")
         _write(path, spec.with_init(process, self._args.first_fd))
@@ -361,11 +361,6 @@ def _mounted(config: Document, destination: str) -> bytes:
     """Return the content of the file that the engine would mount at `destination`."""
     source = spec.mount_at(config, destination).get("source", "")
     return Path(source).read_bytes() if os.path.isfile(source) else b""
-
-
-def _read(path: Path) -> Document:
-    document: Document = json.loads(path.read_bytes())
-    return document
 
 
 def _write(path: Path, document: object) -> None:

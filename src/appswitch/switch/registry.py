@@ -145,8 +145,7 @@ def _check_hostname(hostname: str, vip: bytes, live: dict[bytes, list[Claim]], h
     """Raise Refusal if the hostname already resolves to another address."""
     local = {address for address, claims in live.items() for claim in claims if claim.name == hostname}
     elsewhere = hosts.vip_of(hostname) if hosts is not None else None
-    taken = (local | {elsewhere}) - {None, vip}
-    if taken:
+    if taken := (local | {elsewhere}) - {None, vip}:
         raise Refusal(
             f"the hostname {hostname!r} is already a name of {unpack(min(filter(None, taken)))}: choose another "
             "with --hostname=NAME"

@@ -35,10 +35,10 @@ class TrustState:
     is_removed: bool = False
 
 
-def path_beside(membership_path: str) -> str:
-    """Return the trust file's path, given that of the membership file (`membership.file_path`)."""
+def path_beside(membership_path: str, name: str = "trust") -> str:
+    """Return the path of the file `name`, given that of the membership file (`membership.file_path`)."""
     before, _, after = membership_path.rpartition("cluster")
-    return f"{before}trust{after}"
+    return f"{before}{name}{after}"
 
 
 def device_name(membership_path: str) -> str:

@@ -60,12 +60,6 @@ class History(NamedTuple):
         return newest([*self.packed, *earlier], MAX_ANCESTORS)
 
 
-def path_beside(membership_path: str) -> str:
-    """Return the path of the history file, given that of the cluster's membership file (`membership.file_path`)."""
-    before, _, after = membership_path.rpartition("cluster")
-    return f"{before}policy{after}"
-
-
 def load(path: str) -> History:
     """Read the history, which is empty if the file does not exist. Raises SwitchError if the file is unusable."""
     remedy = "restore it from a backup or from another member, or remove it and apply the policy again"

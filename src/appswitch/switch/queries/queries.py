@@ -261,13 +261,7 @@ def denials(_: View, table: Table) -> list[Row]:
     return [
         {
             "time": iso(row["time"]),
-            "client": row["client"],
-            "service": row["service"],
-            "destination": row["destination"],
-            "port": row["port"],
-            "rule": row["rule"],
-            "program": row["program"],
-            "tags": row["tags"],
+            **{key: row[key] for key in ("client", "service", "destination", "port", "rule", "program", "tags")},
             "count": row.get("count", 1),
             "first": iso(row.get("first", row["time"])),
         }

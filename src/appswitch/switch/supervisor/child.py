@@ -15,6 +15,7 @@ import struct
 from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
+from dataclasses import dataclass, field
 from typing import NoReturn
 
 from appswitch.channel import codec
@@ -70,6 +71,7 @@ class PidRing:
             self._retired.append(slot)
 
 
+@dataclass(eq=False, repr=False)
 class Child:
     """The slot for one role (the relay, a worker): its current process, and the messages that are queued for it.
 
@@ -77,29 +79,22 @@ class Child:
     `death_signal` when the supervisor dies. One that `outlives_supervisor` then first finishes its work.
     """
 
-    def __init__(
-        self,
-        role: str,
-        name: str,
-        body: Callable[[socket.socket], NoReturn],
-        death_signal: signal.Signals = signal.SIGTERM,
-        *,
-        outlives_supervisor: bool = False,
-    ) -> None:
-        self.outlives_supervisor = outlives_supervisor
-        self.role, self.name = role, name
-        self._body, self._death_signal = body, death_signal
-        self.pid = 0
-        self.pidfd = -1
-        self.killed = False
-        #: True if the process was asked to exit, so that its exit does not count as a crash.
-        self.exit_expected = False
-        #: The monotonic time at which it was last restarted to free memory.
-        self.recycled_at = float("-inf")
-        self.channel: socket.socket | None = None
-        self.throttle = Throttle()
-        #: Unsent messages, as (program number or 0, data, descriptors). Sending does not close the descriptors.
-        self._queue: deque[tuple[int, bytes, list[int]]] = deque()
+    role: str
+    name: str
+    _body: Callable[[socket.socket], NoReturn]
+    death_signal: signal.Signals = signal.SIGTERM
+    outlives_supervisor: bool = False
+    pid: int = 0
+    pidfd: int = -1
+    killed: bool = False
+    #: True if the process was asked to exit, so that its exit does not count as a crash.
+    exit_expected: bool = False
+    #: The monotonic time at which it was last restarted to free memory.
+    recycled_at: float = float("-inf")
+    channel: socket.socket | None = None
+    throttle: Throttle = field(default_factory=Throttle)
+    #: Unsent messages, as (program number or 0, data, descriptors). Sending does not close the descriptors.
+    _queue: deque[tuple[int, bytes, list[int]]] = field(default_factory=deque)
 
     @property
     def alive(self) -> bool:
@@ -117,7 +112,7 @@ class Child:
             parent_end.setblocking(False)
             try:
                 self.pid, self.pidfd = forks.spawn(
-                    self.name, lambda: self._body(child_end), [child_end.fileno()], self._death_signal, on_exit
+                    self.name, lambda: self._body(child_end), [child_end.fileno()], self.death_signal, on_exit
                 )
             except BaseException:
                 parent_end.close()
@@ -143,7 +138,7 @@ class Child:
     def signal_exit(self) -> None:
         """Send the signal that the supervisor's death would send."""
         if self.alive:
-            signal.pidfd_send_signal(self.pidfd, self._death_signal)
+            signal.pidfd_send_signal(self.pidfd, self.death_signal)
 
     def hang_up(self) -> list[int]:
         """Shut the channel down, which makes the child exit. Return the descriptors to close."""

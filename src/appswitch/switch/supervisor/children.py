@@ -170,8 +170,7 @@ class Children:
             return
         self._keeper.count_restart()
         log.error("%s %s; restarting it", child.role, reason)
-        delay = child.throttle.on_exit(time.monotonic())
-        if delay:
+        if delay := child.throttle.on_exit(time.monotonic()):
             self._restart_timers[child].start(delay)
         else:
             self.start(child)

@@ -415,8 +415,7 @@ class Cluster:
 
     def _store_in_keeper(self) -> None:
         assert self.membership is not None
-        document = {"membership": self.membership.document(), "node": self.node.document()}
-        self._keeper.put("cluster", document)
+        self._keeper.put("cluster", {"membership": self.membership.document(), "node": self.node.document()})
 
     def _save(self) -> None:
         assert self.membership is not None

@@ -7,6 +7,7 @@ import os
 import select
 import socket
 from collections.abc import Callable
+from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.control import wire
@@ -64,32 +65,25 @@ def listen(path: str, mode: int, gid: int | None) -> socket.socket:
     return listener
 
 
-def _log_exhaustion(error: OSError) -> None:
-    log.warning("no client can be accepted for a while: %s", error)
-
-
+@dataclass(eq=False, repr=False)
 class ControlServer:
     """Calls `on_request` with each complete request, and sends any SwitchError or Refusal from it to the client."""
 
-    def __init__(
-        self,
-        loop: SupervisorLoop,
-        on_request: Callable[[ControlClient, wire.Message], None],
-        on_timeout: Callable[[ControlClient], None],
-        on_close: Callable[[ControlClient], None],
-    ) -> None:
-        self._loop = loop
-        self._listener: socket.socket | None = None
-        self._on_request, self._report_timeout, self._on_close = on_request, on_timeout, on_close
-        #: Maps each client to the ID of its timeout.
-        self._clients: dict[ControlClient, int] = {}
-        self._acceptor: Acceptor | None = None
+    _loop: SupervisorLoop
+    _on_request: Callable[[ControlClient, wire.Message], None]
+    _report_timeout: Callable[[ControlClient], None]
+    _on_close: Callable[[ControlClient], None]
+    _listener: socket.socket | None = None
+    #: Maps each client to the ID of its timeout.
+    _clients: dict[ControlClient, int] = field(default_factory=dict)
+    _acceptor: Acceptor | None = None
 
     def open(self, listener: socket.socket) -> None:
         self._listener = listener
+        warn = partial(log.warning, "no client can be accepted for a while: %s")
         # Accept one client per turn, so that a burst waits in the kernel's queue and does not count against the limits.
         self._acceptor = Acceptor(
-            self._loop, listener.fileno(), self._on_accept, _log_exhaustion, batch=1, retry_delay=_ACCEPT_RETRY_DELAY
+            self._loop, listener.fileno(), self._on_accept, warn, batch=1, retry_delay=_ACCEPT_RETRY_DELAY
         )
         self._acceptor.start()
 

@@ -17,7 +17,7 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.launch import host_files
-from appswitch.linux import libc, namespace
+from appswitch.linux import libc, namespace, procfs
 from appswitch.linux.program_cgroup import namespace_of
 from appswitch.model.address import unpack
 from appswitch.switch.processes import Exit
@@ -121,14 +121,14 @@ def _by_network(entries: Iterable[ProgramEntry]) -> dict[int, ProgramEntry]:
 def _namespaces(programs: dict[int, ProgramEntry]) -> Iterator[tuple[int, ProgramEntry]]:
     """Yield one process for each mount namespace of these programs, with its program."""
     seen = {_inode("self", "mnt")}
-    for pid in filter(str.isdigit, os.listdir("/proc")):
+    for pid in procfs.processes():
         try:
-            program, mounts = programs.get(namespace_of(int(pid))), _inode(pid, "mnt")
+            program, mounts = programs.get(namespace_of(pid)), _inode(pid, "mnt")
         except OSError:
             continue  # it has exited, or belongs to another user
         if program is not None and mounts not in seen:
             seen.add(mounts)
-            yield int(pid), program
+            yield pid, program
 
 
 def _inode(pid: int | str, kind: str) -> int:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, replace
 
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
@@ -19,16 +19,13 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.table.store import Table
 
 
+@dataclass(eq=False, repr=False)
 class OpenRequests:
     """`save` stores a program's entry for the next supervisor, and `remove` removes programs that have exited."""
 
-    def __init__(
-        self,
-        context: SupervisorContext,
-        save: Callable[[ProgramEntry], None],
-        remove: Callable[[list[ProgramEntry]], None],
-    ) -> None:
-        self._context, self._save, self._remove = context, save, remove
+    _context: SupervisorContext
+    _save: Callable[[ProgramEntry], None]
+    _remove: Callable[[list[ProgramEntry]], None]
 
     def handle(self, client: ControlClient, request: OpenPort) -> None:
         """Open the port. Raises SwitchError or Refusal, and changes nothing, if that is not possible."""

@@ -15,12 +15,13 @@ from typing import Any
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
 from appswitch.linux.timers import Timer
-from appswitch.switch.policy import exchange, history, requests, users
+from appswitch.switch.policy import exchange, requests, users
 from appswitch.switch.policy.store import Store
 from appswitch.switch.processes import Exit, kill, reap
 from appswitch.switch.queries.view import View
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.trust_file import path_beside
 from appswitch.table.changes import Watcher
 from appswitch.table.store import Table
 
@@ -35,7 +36,7 @@ class PolicyUpdates:
 
     def __init__(self, context: SupervisorContext, cluster: Cluster, view: Callable[[], View]) -> None:
         self._run_dir, self._loop, self._forks = context.run_dir, context.loop, context.forks
-        self._cluster, self._view, self._path = cluster, view, history.path_beside(cluster.membership_path)
+        self._cluster, self._view, self._path = cluster, view, path_beside(cluster.membership_path, "policy")
         self._is_requested = self._adopted = False
         #: The pidfd of the running update.
         self._running: int | None = None

@@ -373,8 +373,8 @@ class Programs:
             self._children.start(successor)
 
     def _save(self, entry: ProgramEntry) -> None:
-        fds = [fd for fds in entry.fds.values() for fd in fds]
-        self._keeper.put(f"program/{entry.number}", entry.document(), fds)
+        item = entry.stored_item()
+        self._keeper.put(f"program/{entry.number}", item.document, item.fds)
 
     def on_message(self, child: Child, message: Message) -> None:
         match message:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from contextlib import closing
-from dataclasses import replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import count
 from typing import NamedTuple
@@ -37,19 +37,16 @@ class _PendingReply(NamedTuple):
     rows: list[wire.Message]
 
 
+@dataclass(eq=False, repr=False)
 class Tagging:
     """Changes tags. `save` stores a program for the next supervisor. `on_retagged` gets those that a user changed."""
 
-    def __init__(
-        self,
-        context: SupervisorContext,
-        kernel: KernelPrograms,
-        save: Callable[[ProgramEntry], None],
-        on_retagged: Callable[[list[ProgramEntry]], None],
-    ) -> None:
-        self._context, self._kernel, self._save, self._on_retagged = context, kernel, save, on_retagged
-        self._message_numbers = count()
-        self._pending: dict[ControlClient, _PendingReply] = {}
+    _context: SupervisorContext
+    _kernel: KernelPrograms
+    _save: Callable[[ProgramEntry], None]
+    _on_retagged: Callable[[list[ProgramEntry]], None]
+    _message_numbers: count[int] = field(default_factory=count)
+    _pending: dict[ControlClient, _PendingReply] = field(default_factory=dict)
 
     def handle(self, client: ControlClient, request: ChangeTags) -> None:
         """Change the tags of the selected programs. A SwitchError or Refusal leaves them unchanged."""

@@ -5,7 +5,6 @@ A worker is a process that answers programs' system calls. `worker` is its index
 
 from __future__ import annotations
 
-import os
 from collections import defaultdict
 from functools import partial
 
@@ -13,6 +12,7 @@ from appswitch.channel import messages
 from appswitch.switch.fd_store import with_prefix
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.descriptors import close_all
 
 
 class WorkerFds:
@@ -42,8 +42,7 @@ class WorkerFds:
     def _forgotten(self, worker: int, key: str, child: Child) -> None:
         """Close the last copies, now that the keeper has closed its own."""
         _, fds = self._items[worker].pop(key, (0, []))
-        for fd in fds:
-            os.close(fd)  # at once, because the event loop does not watch it
+        close_all(fds)  # at once, because the event loop does not watch them
         self._forks.after_children_closed(lambda: self._children.send(child, messages.Forgotten(key)))
 
     def forget_program(self, worker: int, number: int) -> None:
