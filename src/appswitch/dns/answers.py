@@ -14,6 +14,7 @@ import ipaddress
 import math
 import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
 from itertools import chain
@@ -280,13 +281,11 @@ def _qualified(names: list[str], domain: str) -> list[str]:
 def _reverse_address(labels: Labels) -> Address | None:
     """Return the address of a complete reverse name (RFC 1035, 3.5; RFC 3596, 2.5), or None if it is not one."""
     lower = [label.lower() for label in labels]
-    try:
+    with suppress(ValueError):
         if lower[-2:] == [b"in-addr", b"arpa"] and len(lower) == 6:
             return ipaddress.IPv4Address(b".".join(reversed(lower[:4])).decode("ascii"))
         if lower[-2:] == [b"ip6", b"arpa"] and [len(label) for label in lower[:-2]] == [1] * 32:
             return ipaddress.IPv6Address(bytes.fromhex(b"".join(reversed(lower[:-2])).decode("ascii")))
-    except ValueError:
-        pass
     return None
 
 

@@ -203,7 +203,7 @@ class Inquiries:
         servers_left = self._order(conf, now) * conf.attempts
         self._started_count += 1
         timeout = conf.timeout * TIMEOUT_FRACTION
-        inquiry = _Inquiry(
+        inquiry = self._open[key] = _Inquiry(
             key,
             over_tcp,
             query,
@@ -215,7 +215,6 @@ class Inquiries:
             max_deadline=now + 2 * timeout,  # one timeout for UDP and one for TCP, however many servers truncate
             start_over_tcp=conf.over_tcp,
         )
-        self._open[key] = inquiry
         return inquiry
 
     def _order(self, conf: ResolvConf, now: float) -> list[Server]:

@@ -137,15 +137,12 @@ def _open_veth(name: str) -> tuple[str, int]:
     """Create a veth pair that leads to a new, hidden namespace. Return its kind and the packet socket's descriptor."""
     if features.left_out(features.VETH):
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
-    program_namespace = os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-    try:
+    with libc.closing_fd(os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)) as program_namespace:
         libc.call("unshare", _CLONE_NEWNET)
         try:
             peer_route, packet_socket, peer_index = _create_veth_pair(name, program_namespace)
         finally:
             libc.call("setns", program_namespace, _CLONE_NEWNET)
-    finally:
-        os.close(program_namespace)
     with peer_route, packet_socket:
         kind = PACKET_VNET if _enable_vnet_header(packet_socket) else PACKET
         if kind == PACKET:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import errno
-import os
 import struct
 
 from appswitch.linux import features, libc
@@ -37,8 +36,7 @@ def deny_tcp_connect() -> bool:
         return False
     # struct landlock_ruleset_attr as of ABI 4: handled_access_fs, handled_access_net.
     attributes = struct.pack("=QQ", 0, _ACCESS_NET_CONNECT_TCP)
-    ruleset = libc.syscall(NR.landlock_create_ruleset, attributes, len(attributes), 0)
-    try:
+    with libc.closing_fd(libc.syscall(NR.landlock_create_ruleset, attributes, len(attributes), 0)) as ruleset:
         try:
             libc.syscall(NR.landlock_restrict_self, ruleset, 0)
         except OSError as error:
@@ -46,6 +44,4 @@ def deny_tcp_connect() -> bool:
                 raise
             libc.call("prctl", _PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0)
             libc.syscall(NR.landlock_restrict_self, ruleset, 0)
-    finally:
-        os.close(ruleset)
     return True

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 import ctypes
 import os
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 libc = ctypes.CDLL(None, use_errno=True)
 """The library's handle, for calls whose argument types must be declared."""
@@ -37,6 +39,15 @@ def last_error() -> OSError:
     """Return the exception for the errno of a call that was made directly through ctypes."""
     errno = ctypes.get_errno()
     return OSError(errno, os.strerror(errno))
+
+
+@contextmanager
+def closing_fd(fd: int) -> Iterator[int]:
+    """Close a raw descriptor at the end of the block, like `contextlib.closing`."""
+    try:
+        yield fd
+    finally:
+        os.close(fd)
 
 
 def _as_longs(args: tuple[Argument, ...]) -> list[object]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterator
+from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
@@ -31,13 +32,11 @@ def groups(cgroup_file: str = "/proc/self/cgroup", cgroup_root: str = _CGROUP_RO
 
 def headrooms(directories: list[str], meminfo_file: str = "/proc/meminfo") -> Iterator[Headroom]:
     """Yield the headroom of the machine, then of each limited group. Reclaimable memory counts as available."""
-    try:
+    with suppress(OSError, KeyError):  # without /proc/meminfo, report only the groups
         meminfo = _read_counters(meminfo_file, ":")
         yield Headroom(1024 * meminfo["MemTotal"], 1024 * meminfo["MemAvailable"])
-    except (OSError, KeyError):
-        pass  # without /proc/meminfo, report only the groups
     for directory in directories:
-        try:
+        with suppress(OSError, ValueError):  # the group was removed or moved
             limit = _read(f"{directory}/memory.max")
             if limit == "max":
                 continue
@@ -46,8 +45,6 @@ def headrooms(directories: list[str], meminfo_file: str = "/proc/meminfo") -> It
                 stat = _read_counters(f"{directory}/memory.stat", " ")
                 used -= sum(stat.get(name, 0) for name in ("active_file", "inactive_file", "slab_reclaimable"))
             yield Headroom(int(limit), max(0, int(limit) - used))
-        except (OSError, ValueError):
-            continue  # the group was removed or moved
 
 
 def _read(path: str) -> str:

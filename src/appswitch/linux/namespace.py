@@ -76,11 +76,8 @@ def keep_bind_capability() -> None:
 
 def of_socket(sock: int) -> int:
     """Return the inode of a socket's network namespace. Raises OSError if we may not inspect it."""
-    namespace_fd = fcntl.ioctl(sock, SIOCGSKNS)
-    try:
+    with libc.closing_fd(fcntl.ioctl(sock, SIOCGSKNS)) as namespace_fd:
         return os.fstat(namespace_fd).st_ino
-    finally:
-        os.close(namespace_fd)
 
 
 def set_hostname(hostname: str) -> None:
@@ -117,11 +114,9 @@ def mount_over(target: str, source: str) -> None:
     """
     attributes = _MOUNT_ATTR_RDONLY.to_bytes(8, sys.byteorder) + bytes(24)  # struct mount_attr
     tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)
-    try:
+    with libc.closing_fd(tree):
         libc.syscall(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, len(attributes))
         libc.syscall(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
-    finally:
-        os.close(tree)
 
 
 def mount_tmpfs(directory: str) -> None:
@@ -179,8 +174,5 @@ def sysctl(name: str) -> str:
 
 
 def _write(path: str, text: str) -> None:
-    fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)
-    try:
+    with libc.closing_fd(os.open(path, os.O_WRONLY | os.O_CLOEXEC)) as fd:
         os.write(fd, text.encode())
-    finally:
-        os.close(fd)

@@ -9,14 +9,13 @@ import socket
 from collections.abc import Callable
 from contextlib import suppress
 
-from appswitch.linux import access, device, features, landlock, libc, namespace, pidfd, privileges, seccomp
+from appswitch.linux import access, device, features, landlock, namespace, pidfd, privileges, seccomp, user
 from appswitch.linux.bpf import tcx
 from appswitch.linux.bpf.classic import ALLOW, FilterAssembler
 from appswitch.linux.features import FEATURES, left_out
 from appswitch.linux.sockopt import SO_PASSRIGHTS
 
-_NOBODY = 65534
-_PR_SET_DUMPABLE = 4
+_NOBODY = user.UserAccount(uid=65534, gid=65534, groups=[])
 _YAMA_NO_ATTACH = "3"
 #: A feature that cannot be probed, for example under another seccomp supervisor, is assumed to be present.
 _UNKNOWN = True
@@ -100,10 +99,7 @@ def _probe_user_namespaces(own_privileges: privileges.Privileges) -> str:
     """Return why an ordinary user cannot create user namespaces, or "" if that works. Root probes as `nobody`."""
     try:
         if os.geteuid() == 0:
-            os.setgroups([])
-            os.setresgid(_NOBODY, _NOBODY, _NOBODY)
-            os.setresuid(_NOBODY, _NOBODY, _NOBODY)
-            libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)  # otherwise root keeps owning /proc/self
+            user.become(_NOBODY)
     except OSError:
         return ""  # this cannot be probed
     try:

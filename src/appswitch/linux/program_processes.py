@@ -9,7 +9,7 @@ from collections.abc import Collection, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.linux import procfs
+from appswitch.linux import libc, procfs
 from appswitch.linux.procfs import STAT_CPU_TIMES, STAT_FLAGS, STAT_PARENT, STAT_SIGIGNORE, STAT_START_TIME
 from appswitch.linux.program_cgroup import namespace_of
 
@@ -74,17 +74,13 @@ def terminate(process: ProcessInfo, uid: int, signal_number: int = signal.SIGTER
     It is sent only if the user `uid` could send it too, because that user's client reported the program's namespace.
     """
     sent = False
-    with suppress(OSError):
-        pidfd = os.pidfd_open(process.pid)
-        try:
-            real_and_saved = status_numbers(process.pid, b"Uid:")[::2]
-            current = find(process.pid)
-            if current and current.key == process.key and uid in (0, *real_and_saved):
-                signal.pidfd_send_signal(pidfd, signal_number)
-                sent = True
-                signal.pidfd_send_signal(pidfd, signal.SIGCONT)
-        finally:
-            os.close(pidfd)
+    with suppress(OSError), libc.closing_fd(os.pidfd_open(process.pid)) as pidfd:
+        real_and_saved = status_numbers(process.pid, b"Uid:")[::2]
+        current = find(process.pid)
+        if current and current.key == process.key and uid in (0, *real_and_saved):
+            signal.pidfd_send_signal(pidfd, signal_number)
+            sent = True
+            signal.pidfd_send_signal(pidfd, signal.SIGCONT)
     return sent
 
 

@@ -13,7 +13,6 @@ import os
 import select
 import socket
 import struct
-from collections import Counter
 from collections.abc import Callable
 from contextlib import suppress
 
@@ -41,7 +40,6 @@ class DnsStreams:
         """Listen at `path`, for this user only, replacing any earlier listener. Raises OSError on failure."""
         self.loop, self._path, self.resolve = loop, path, resolve
         self._open: set[_Connection] = set()
-        self._programs: Counter[int] = Counter()
         self._listener = _listen(path)
         self._inode = os.stat(path).st_ino
         self._acceptor = Acceptor(loop, self._listener.fileno(), self._on_accept)
@@ -59,17 +57,12 @@ class DnsStreams:
 
     def on_closed(self, connection: _Connection) -> None:
         self._open.discard(connection)
-        if isinstance(connection, _Stream):
-            self._programs[connection.program] -= 1
-            if not self._programs[connection.program]:
-                del self._programs[connection.program]
 
     def serve(self, sock: socket.socket, program: int, server: bytes | None) -> None:
-        if self._programs[program] >= MAX_PER_PROGRAM:
+        if sum(isinstance(each, _Stream) and each.program == program for each in self._open) >= MAX_PER_PROGRAM:
             log.info("connection of %s to DNS closed: it has %d already", program, MAX_PER_PROGRAM)
             sock.close()
             return
-        self._programs[program] += 1
         self._open.add(_Stream(self, sock, program, server))
 
     def _on_accept(self, fd: int, _address: object) -> None:

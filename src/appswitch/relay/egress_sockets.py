@@ -54,24 +54,21 @@ class EgressSocket:
     tos: int = 0
 
 
+@dataclass(eq=False)
 class EgressSockets:
-    """`on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
+    """`_on_receive` gets each datagram from any sender, or None and an errno if an address is unreachable.
 
-    `is_open` returns whether the program still has its socket. `on_expire` must close an egress socket; it is called if
-    the program has closed its own, or has too many.
+    `_is_open` returns whether the program still has its socket. `_on_expire` must close an egress socket; it is called
+    if the program has closed its own, or has too many.
     """
 
-    def __init__(
-        self,
-        loop: EventLoop,
-        on_receive: Callable[[EgressSocket, Address, bytes | None, int], None],
-        is_open: Callable[[EgressSocket], bool],
-        on_expire: Callable[[EgressSocket], None],
-    ) -> None:
-        self._loop, self._on_receive, self._is_open, self._on_expire = loop, on_receive, is_open, on_expire
-        #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
-        self._open: dict[EgressSocket, Timer] = {}
-        self._by_program: defaultdict[int, dict[tuple[bytes, int], EgressSocket]] = defaultdict(dict)
+    _loop: EventLoop
+    _on_receive: Callable[[EgressSocket, Address, bytes | None, int], None]
+    _is_open: Callable[[EgressSocket], bool]
+    _on_expire: Callable[[EgressSocket], None]
+    #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
+    _open: dict[EgressSocket, Timer] = field(default_factory=dict)
+    _by_program: dict[int, dict[tuple[bytes, int], EgressSocket]] = field(default_factory=lambda: defaultdict(dict))
 
     def get(self, program: RelayProgram, source: bytes, port: int) -> EgressSocket:
         """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.

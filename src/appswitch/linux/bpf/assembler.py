@@ -12,7 +12,7 @@ _LDDW, _PSEUDO_MAP_FD = 0x18, 1
 _LOAD, _STORE, _STORE_IMMEDIATE, _ATOMIC = 0x61, 0x63, 0x62, 0xC3
 _ALU, _JUMP, _REGISTER = 0x07, 0x05, 0x08
 _CALL, _EXIT = 0x85, 0x95
-_ALU_OPS = {"add": 0x00, "mov": 0xB0}
+_ADD, _MOV = 0x00, 0xB0
 _JUMPS = {"always": 0x00, "==": 0x10, "&": 0x40, "!=": 0x50}
 _SIZES = {1: 0x10, 2: 0x08, 4: 0x00, 8: 0x18}
 
@@ -35,12 +35,8 @@ class Assembler:
     def label(self, name: str) -> None:
         self._labels[name] = len(self._code)
 
-    def alu(self, operation: str, destination: Register, operand: Register | int) -> None:
-        """Emit `destination += operand` for "add", or `destination = operand` for "mov"."""
-        self._emit_with_operand(_ALU | _ALU_OPS[operation], destination, operand, 0)
-
     def mov(self, destination: Register, value: Register | int) -> None:
-        self.alu("mov", destination, value)
+        self._emit_with_operand(_ALU | _MOV, destination, value, 0)
 
     def jump(self, target: str, condition: str = "always", left: Register = R0, right: Register | int = 0) -> None:
         """Jump to a label if `left` and `right` meet the condition: "==", "!=", "&" (any common bit) or "always"."""
@@ -56,12 +52,9 @@ class Assembler:
             self._emit(_STORE_IMMEDIATE | _SIZES[size], base.number, offset, value)
 
     def store_bytes(self, base: Register, offset: int, data: bytes) -> None:
-        """Store constant bytes, four at a time where possible. `offset` must be a multiple of four."""
-        while data:
-            size = next(size for size in (4, 2, 1) if size <= len(data))
-            order = {1: "=b", 2: "=h", 4: "=i"}[size]
-            self.store(base, offset, struct.unpack(order, data[:size])[0], size)
-            data, offset = data[size:], offset + size
+        """Store constant bytes, four at a time. `offset` and their number must be multiples of four."""
+        for index, (word,) in enumerate(struct.iter_unpack("=i", data)):
+            self.store(base, offset + 4 * index, word, 4)
 
     def increment(self, base: Register, offset: int, operand: Register) -> None:
         """Add atomically to a 64-bit value in memory."""
@@ -70,7 +63,7 @@ class Assembler:
     def address(self, destination: Register, offset: int) -> None:
         """Load the address of a stack slot. `offset` is negative."""
         self.mov(destination, R10)
-        self.alu("add", destination, offset)
+        self._emit_with_operand(_ALU | _ADD, destination, offset, 0)
 
     def map(self, destination: Register, fd: int) -> None:
         """Load a reference to the map with this descriptor, as an argument for a helper."""

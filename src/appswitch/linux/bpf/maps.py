@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import ctypes
 import mmap
-import os
 import struct
 from contextlib import suppress
 from typing import NamedTuple, Self
 
+from appswitch.linux import libc
 from appswitch.linux.bpf.syscall import Buffer, bpf, object_info, to_buffer
 
 HASH, ARRAY, PROG_ARRAY, LRU_HASH, HASH_OF_MAPS, CGROUP_STORAGE, SOCKET_STORAGE, RING = 1, 2, 3, 9, 13, 19, 24, 27
@@ -40,11 +40,8 @@ class BpfMap:
         attributes = struct.pack("=6I4x15sx4x", *spec, inner, name.encode())
         if spec.kind != SOCKET_STORAGE:
             return cls(bpf(_CREATE, attributes), spec)
-        btf = _load_btf(spec.value_size // 4)
-        try:
+        with libc.closing_fd(_load_btf(spec.value_size // 4)) as btf:
             return cls(bpf(_CREATE, attributes + struct.pack("=III", btf, 1, 2)), spec)  # key and value types
-        finally:
-            os.close(btf)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Add or replace an entry. Raises OSError, with E2BIG or ENOMEM if the map is full."""

@@ -7,6 +7,7 @@ import errno
 import os
 import struct
 
+from appswitch.linux import libc
 from appswitch.linux.bpf import loader
 from appswitch.linux.bpf.assembler import R0, R2, R3, Assembler
 from appswitch.linux.bpf.maps import PROG_ARRAY, BpfMap, MapSpec
@@ -30,12 +31,10 @@ def attach(program: int, ifindex: int, direction: int) -> None:
     This takes about 10 ms (synchronize_rcu). Raises OSError, with ENODEV if there is no such device.
     """
     for other in _attached(ifindex, direction):
-        try:
+        with libc.closing_fd(other):
             if _name(other) == _name(program):
                 loader.attach(program, ifindex, direction, loader.REPLACE, other)
                 return
-        finally:
-            os.close(other)
     loader.attach(program, ifindex, direction, 0)
 
 
@@ -63,11 +62,8 @@ def attach_while_open(program: int, ifindex: int, direction: int, name: str) -> 
 
 def load_and_attach(name: str, code: bytes, ifindex: int, direction: int) -> None:
     """Load a program that only this device uses. Raises OSError."""
-    program = loader.load(name, code, PROGRAM_TYPE)
-    try:
+    with libc.closing_fd(loader.load(name, code, PROGRAM_TYPE)) as program:
         attach(program, ifindex, direction)
-    finally:
-        os.close(program)
 
 
 def check_support() -> None:

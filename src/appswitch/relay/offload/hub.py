@@ -154,13 +154,9 @@ class Hub:
             route.ask(netlink.link_message(veth, up=True, arp=False, multicast=False))
             with suppress(OSError):
                 route.ask(netlink.no_multicast_message(veth))
-        sender_fd = loader.load(
-            "sends", bytecode.sender_program(self._map.fd, hub_ifindex, veth, ethernet=ethernet), tcx.PROGRAM_TYPE
-        )
-        try:
+        code = bytecode.sender_program(self._map.fd, hub_ifindex, veth, ethernet=ethernet)
+        with libc.closing_fd(loader.load("sends", code, tcx.PROGRAM_TYPE)) as sender_fd:
             return tcx.attach_while_open(sender_fd, device, tcx.EGRESS, "appswitch_door")
-        finally:
-            os.close(sender_fd)
 
     def _delete(self, veth: Veth) -> None:
         with suppress(OSError), netlink.RouteSocket() as route:  # it may have disappeared with the program's namespace
