@@ -22,7 +22,7 @@ from appswitch.app.status import InstanceStatus
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux import procfs
+from appswitch.linux import libc, procfs
 
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
@@ -118,11 +118,8 @@ class StateDir:
     @contextmanager
     def _socket_address(self) -> Iterator[str]:
         """Yield a short path to the socket, because the real path may be too long for a socket address."""
-        fd = os.open(self.path, os.O_PATH | os.O_DIRECTORY)
-        try:
+        with libc.closing_fd(os.open(self.path, os.O_PATH | os.O_DIRECTORY)) as fd:
             yield f"/proc/self/fd/{fd}/runner.sock"
-        finally:
-            os.close(fd)
 
 
 def copies(run_dir: RunDir, environ: Mapping[str, str]) -> list[tuple[StateDir, CopyRecord]]:

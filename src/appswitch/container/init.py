@@ -16,7 +16,7 @@ from pathlib import Path
 
 from appswitch.container import profile
 from appswitch.launch import filter
-from appswitch.linux import features, landlock, pidfd
+from appswitch.linux import features, landlock, libc, pidfd
 from appswitch.model.identity import Refusal
 
 NAME = "appswitch-init"
@@ -54,11 +54,8 @@ def seccomp_filter() -> bytes:
 
 def copy_from(pid: int, number: int) -> int:
     """Return a duplicate of the descriptor with this number in another process."""
-    handle = os.pidfd_open(pid)
-    try:
+    with libc.closing_fd(os.pidfd_open(pid)) as handle:
         return pidfd.copy_descriptor(handle, number)
-    finally:
-        os.close(handle)
 
 
 def confine(sock: socket.socket, capabilities: list[int], runtime: socket.socket) -> tuple[int, int]:

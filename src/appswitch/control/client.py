@@ -9,6 +9,7 @@ import os
 import socket
 import struct
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 
 from appswitch.control import capabilities, paths, wire
 from appswitch.control.errors import SwitchError
@@ -100,11 +101,9 @@ class ControlConnection:
 
     def wait_closed(self) -> None:
         """Wait until the switch closes the connection. Raises TimeoutError if it does not."""
-        try:
+        with suppress(ConnectionError):
             while self._sock.recv(4096):
                 pass
-        except ConnectionError:
-            pass
 
 
 def connect(run_dir: RunDir, *, uid: int) -> ControlConnection | None:

@@ -9,6 +9,8 @@ from contextlib import suppress
 from dataclasses import dataclass
 from typing import Any
 
+from appswitch.linux import libc
+
 HOST_PATH = "/etc/resolv.conf"
 MAX_SERVERS = 3  # MAXNS of <resolv.h>
 
@@ -124,12 +126,9 @@ def overwrite(path: str, text: str) -> None:
     The file never shrinks, or a reader could see the end of the old text after the new. Empty lines pad it instead.
     """
     data = text.encode()
-    fd = os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o644)
-    try:
+    with libc.closing_fd(os.open(path, os.O_RDWR | os.O_CREAT | os.O_CLOEXEC | os.O_NOFOLLOW, 0o644)) as fd:
         old = os.pread(fd, 65536, 0)
         data += b"\n" * (len(old) - len(data))
         if data != old:
             os.pwrite(fd, data, 0)
         os.fchmod(fd, 0o644)
-    finally:
-        os.close(fd)

@@ -17,6 +17,7 @@ from pathlib import Path
 
 from appswitch.kernel import layout
 from appswitch.kernel.layout import U32, U64, Gate, SocketState
+from appswitch.linux import libc
 from appswitch.linux.bpf import loader
 from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.ports import bind_in
@@ -59,14 +60,11 @@ def load() -> list[int]:
             return fd
 
         # "programs" is a map of maps, which needs a template of its inner maps.
-        routes = BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd
-        try:
+        with libc.closing_fd(BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd) as routes:
             maps = {
                 name: close_on_failure(BpfMap.create(f"as_{name}", spec, routes if name == "programs" else 0).fd)
                 for name, spec in layout.MAPS.items()
             }
-        finally:
-            os.close(routes)
         code = {name: text for elf in objects for name, text in loader.read_object(elf, maps).items()}
         programs = [
             close_on_failure(loader.load(f"as_{name}", code[name], *types, explain=True))

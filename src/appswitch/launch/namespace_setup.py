@@ -16,7 +16,7 @@ from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
 from appswitch.launch import host_files
-from appswitch.linux import device, namespace, netlink, rules
+from appswitch.linux import device, libc, namespace, netlink, rules
 
 #: The point-to-point device in the program's namespace.
 DEVICE = "as0"
@@ -313,11 +313,8 @@ def _bound_socket(address: str, port: int, kind: int) -> int:
 def _write_sysctl(name: str, value: str, *, needed: bool = True) -> None:
     """Write a sysctl of the current network namespace. Errors are ignored unless it is `needed`."""
     try:
-        fd = os.open("/proc/sys/" + name, os.O_WRONLY | os.O_CLOEXEC)
-        try:
+        with libc.closing_fd(os.open("/proc/sys/" + name, os.O_WRONLY | os.O_CLOEXEC)) as fd:
             os.write(fd, value.encode())
-        finally:
-            os.close(fd)
     except OSError:
         if needed:
             raise

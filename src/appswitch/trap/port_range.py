@@ -35,11 +35,8 @@ def open_range(socket_fd: int) -> int:
     def enter() -> None:
         """Open the file from a short-lived thread, so that the worker's own namespace does not change."""
         with suppress(OSError):
-            namespace = fcntl.ioctl(socket_fd, SIOCGSKNS)
-            try:
+            with libc.closing_fd(fcntl.ioctl(socket_fd, SIOCGSKNS)) as namespace:
                 libc.call("setns", namespace, _CLONE_NEWNET)
-            finally:
-                os.close(namespace)
             opened.append(os.open(_RANGE_FILE, os.O_RDONLY | os.O_CLOEXEC))
 
     thread = threading.Thread(target=enter)

@@ -28,8 +28,7 @@ class RowSignatures:
         return self._signer.sign(ROWS, _summary(version, rows))
 
     def verify(self, host: str, version: tuple[int, int], rows: Mapping[bytes, bytes], signature: bytes) -> bool:
-        key = self._key_of(host)
-        if key is None:  # the host was removed, or its certificate has not arrived yet
+        if (key := self._key_of(host)) is None:  # the host was removed, or its certificate has not arrived yet
             return False
         if is_signed(key, ROWS, _summary(version, rows), signature):
             return True

@@ -135,8 +135,7 @@ def _why_no_kernel_generator(facts: HostFacts, outer_calls: frozenset[str] | Non
 
 def policy(facts: HostFacts) -> Iterator[Finding]:
     """Check that the access policy is synced with the cluster, saved and free of conflicts."""
-    summary = facts.status.get("policy")
-    if summary is None:  # no switch is up, or its version does not report this
+    if (summary := facts.status.get("policy")) is None:  # no switch is up, or its version does not report this
         return
     messages = health.problems(summary, is_gateway=bool(facts.status.get("gateway")))
     problems = [from_message(PROBLEM, message) for message in messages]

@@ -138,8 +138,5 @@ def _inode(pid: int | str, kind: str) -> int:
 def _enter(pid: int) -> None:
     """Enter the mount namespace of a process. Users other than root must enter its user namespace, too."""
     enter_user = os.geteuid() != 0 and _inode(pid, "user") != _inode("self", "user")
-    pidfd = os.pidfd_open(pid)
-    try:
+    with libc.closing_fd(os.pidfd_open(pid)) as pidfd:
         libc.call("setns", pidfd, _CLONE_NEWNS | (_CLONE_NEWUSER if enter_user else 0))
-    finally:
-        os.close(pidfd)

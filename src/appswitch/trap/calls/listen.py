@@ -236,9 +236,9 @@ def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Liste
     try:
         sock = view(copy)
         if cookie_of(sock) != listener.cookie:
-            release(sock)
             raise ProcessLookupError
-    except OSError:
+    except OSError:  # the holder's descriptor number now names another socket, or no socket
+        os.close(copy)
         raise Failure(errno.EBADF) from None
     caller_fd = as_int(call.a0)
     program.exchange(call, caller_fd, native.fileno(), sock.fileno())

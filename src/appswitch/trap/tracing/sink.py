@@ -8,6 +8,8 @@ import socket
 import stat
 from collections.abc import Callable
 
+from appswitch.linux import libc
+
 _NONBLOCKING = socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL
 _RWF_NOWAIT = 8  # linux/fs.h; for pipes since Linux 6.4
 
@@ -74,11 +76,8 @@ def _write_to_pipe(fd: int, data: bytes) -> int:
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:  # an older kernel, or a named pipe; a read end gives EBADF
             raise
-    ours = _open_again(fd)
-    try:
+    with libc.closing_fd(_open_again(fd)) as ours:
         return os.write(ours, data)
-    finally:
-        os.close(ours)
 
 
 def _open_again(fd: int) -> int:
