@@ -116,7 +116,7 @@ class NodeApplied(Message, op="node"):
 
 
 class Splice(Message, op="splice"):
-    """Forward data between `near`, the peer of a program's stand-in socket, and `far`, the real connection."""
+    """Forward data between `near`, which is connected to a program's socket, and `far`, its real destination."""
 
     near: Fd
     far: Fd
@@ -135,8 +135,8 @@ class AttachProgram(Message, op="attach_program"):
     listener: Fd  # delivers its trapped calls
     diag: Fd  # a sock_diag socket in its network namespace
     acceptors: list[Fd]  # the switch's TCP listeners in that namespace
-    places: list[PublishedSocket]  # its published ports
-    ports: list[Fd]  # one listening socket for each of `places`
+    places: list[PublishedSocket]  # the host's addresses and ports at which it is published
+    ports: list[Fd]  # a listening socket for each of those
     trace: Fd | None  # the file for `run --trace`
     runner: Fd | None  # a socket to the process that runs its health command
     container: Container | None
@@ -154,7 +154,7 @@ class OpenPorts(Message, op="open_ports"):
 
 
 class AttachDevice(Message, op="attach_device"):
-    """Gives the relay a program's device, which carries only DNS without `identity`. `answer` asks for `Attached`."""
+    """Gives the relay a program's network device. With `answer`, the relay replies `Attached`."""
 
     number: int
     kind: str  # the device's type, for `linux.device`
@@ -166,7 +166,7 @@ class AttachDevice(Message, op="attach_device"):
     name: str = ""
     expected: Sequence[tuple[str, str]] = ()  # the names that it waits for, and their future addresses
     links: Sequence[tuple[str, str]] = ()  # its aliases, and the names that they stand for
-    identity: Identity | None = None
+    identity: Identity | None = None  # without it, the relay only answers DNS queries
     egress: str = ""
     balance: str = ""
     weight: int = 1
@@ -238,7 +238,7 @@ class StartRouter(Message, op="start_router"):
     must_join: bool  # the start fails unless a seed admits this host
     starting: bool
     rejoin: bool
-    memory: str  # the path of the file of `membership`; not renamed, as a released supervisor may start a newer router
+    membership_path: str  # the file in which `membership` is saved
 
 
 class Join(Message, op="join"):
@@ -278,7 +278,7 @@ class Secured(Message, op="secured"):
 
 
 class RestartRouter(Message, op="restart_router"):
-    """Trust is enforced now, so the gossip must move into the tunnel."""
+    """The cluster has become secure, so the router must restart to move its gossip into the WireGuard tunnel."""
 
 
 class Joined(Message, op="joined"):
@@ -295,7 +295,7 @@ class AddressChanged(Message, op="address_changed"):
 
 
 class MembersChanged(Message, op="members_changed"):
-    """Reports the `addresses` of some live members, and the `peers` that `Membership` describes."""
+    """Reports, to be saved, the `addresses` of some live members, and the name, address and port of all `peers`."""
 
     addresses: list[tuple[str, int]]
     peers: list[tuple[str, str, int]]
@@ -310,9 +310,9 @@ class SerfKeysChanged(Message, op="serf_keys_changed"):
 
 
 class KeyUsageChanged(Message, op="wear_changed"):
-    """Reports the packet counts to save for the cluster's keys, by key name."""
+    """Reports how many packets each of the cluster's keys has encrypted, by key name, to be saved."""
 
-    wear: Mapping[str, int]  # released versions use this word for the counts
+    counts: Mapping[str, int]
 
 
 class KeyReply(Message, op="key_reply"):

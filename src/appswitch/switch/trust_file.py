@@ -36,7 +36,7 @@ class TrustState:
 
 
 def path_beside(membership_path: str, name: str = "trust") -> str:
-    """Return the path of the file `name`, given that of the membership file (`membership.file_path`)."""
+    """Return the path of another state file: that of the membership file, with `name` in place of "cluster"."""
     before, _, after = membership_path.rpartition("cluster")
     return f"{before}{name}{after}"
 

@@ -1,6 +1,7 @@
 """The `Listener` record, and functions that copy options from a program's socket to its replacement.
 
-A *cookie* is a socket's SO_COOKIE. A listener's *real port* is the host's TCP port at which other hosts reach it.
+A *cookie* is a socket's SO_COOKIE. A listener's *real port* is the host's TCP port at which other hosts reach it. Each
+connection there starts with an *identity header*, which names the client and is authenticated by a MAC.
 """
 
 from __future__ import annotations
@@ -61,15 +62,15 @@ class Admitted(NamedTuple):
 
 @dataclass(slots=True)
 class Listener:
-    """A program's listening socket: the Unix listener that replaces it, and its row in the service table."""
+    """A program's listening TCP socket (the *native* one), and the Unix listener that has replaced it."""
 
     cookie: int  # of the Unix listener
-    native_cookie: int
+    native_cookie: int  # of the native socket
     program: int
     family: int
     name: tuple[bytes, int]  # the address and port that getsockname() reports
-    row: Service
-    native: int  # our copy of the socket that the program bound; it reserves the port in the program's namespace
+    row: Service  # its entry in the service table
+    native: int  # our descriptor of the native socket, which keeps the port reserved in the program's namespace
     real_port_fd: int = -1
     holder: tuple[int, int] = (0, -1)  # the process and number of the descriptor that was replaced, if known
     options: Options = field(default_factory=dict)  # the TCP options that we emulate
@@ -77,14 +78,14 @@ class Listener:
     waiting: dict[int, WaitingCall] = field(default_factory=dict)  # the threads blocked in accept(), oldest first
     acceptor: Acceptor | None = None  # accepts at the real port
     previous_acceptor: Acceptor | None = None  # accepts at the old real port, while a cluster moves to WireGuard
-    handle: int = 0  # of the one-shot watch that reports new connections to the waiting threads
-    number: int = -1  # the descriptor number that is reserved for that watch
-    armed: bool = False  # whether that watch will report the next connection
-    held: bool = False  # whether `number` is a copy of the Unix listener, which a blocked accept() keeps open
+    handle: int = 0  # the event loop's ID for a one-shot epoll watch, which wakes `waiting` when a client connects
+    number: int = -1  # the descriptor number that identifies the watch to epoll; reserved so that no file reuses it
+    armed: bool = False  # whether the watch will report the next connection
+    held: bool = False  # whether we keep the Unix listener open, at `number`, as a blocked accept() does natively
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
-    windows: Windows = field(default_factory=Windows)  # replay protection for other hosts' identity headers
-    accepted_by: dict[int, int] = field(default_factory=dict)  # the call site of each thread that has called accept()
-    sigpipe_is_fatal: bool = False  # whether a Unix pair could kill one of those threads (sigpipe.py)
+    windows: Windows = field(default_factory=Windows)  # replay protection for identity headers
+    accepted_by: dict[int, int] = field(default_factory=dict)  # thread -> the code address of its last accept() call
+    sigpipe_is_fatal: bool = False  # whether SIGPIPE, which Unix sockets raise sooner than TCP, would kill one of them
     accepts: int = 0  # the number of connections accepted so far
-    #: Verified headers by their constant part. For a match, the C extension checks only the MAC and the counter.
+    #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)

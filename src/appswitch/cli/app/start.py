@@ -1,7 +1,7 @@
 """`appswitch app up`, `restart` and `run`: the subcommands that start parts, the entries of an application file.
 
-They send a `StartRequest` to the runner, the background process that supervises the application's parts. An
-application is "distributed" if some of its parts run on other hosts (--only).
+They send a `StartRequest` to the runner, the background process that supervises one *copy*, or running instance, of
+the application. `has_joined` means that it was already up. A "distributed" copy has parts on other hosts (--only).
 """
 
 from __future__ import annotations

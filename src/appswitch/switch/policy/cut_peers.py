@@ -1,4 +1,4 @@
-"""Identifies the program at the other end of an open connection, so that `policy apply --cut` can check its tags.
+"""Identifies the program at the other end of a connection, for `policy apply --cut`, which closes the denied ones.
 
 A connection records only virtual IPs, and several programs on several hosts may share one. So the search narrows down
 in steps: the hosts that may have the peer, their programs with that virtual IP, and the one that holds the opposite
@@ -59,7 +59,7 @@ class PeerResolver:
         #: The names of the cluster's hosts by real IP address.
         self._hosts_at: dict[bytes, list[str]] = defaultdict(list)
         for name, member in self._members.items():
-            # A host that has left "on standby" still runs programs.
+            # A host on standby has left the cluster because its switch is down, but still runs its programs.
             if member_list.is_switch(member) and (member["state"] != "left" or member.get("standby")):
                 self._hosts_at[_pack_address(member["address"])].append(_THIS_HOST if member["own"] else name)
         endpoints = [each.connections.address for each in gateways.gateways(table.records, "") if each.connections]
@@ -100,7 +100,7 @@ class PeerResolver:
 
     def candidates(self, end: End, real_peer: Address | None, *, thorough: bool) -> list[PeerCandidate]:
         """Return every possible peer of `end`, at least one. With `thorough`, extra requests narrow the list down."""
-        # A container's network namespace (*sandbox*) also has addresses from its engine. Using one counts as `routed`.
+        # A container's namespace (*sandbox*) also has IPs from its engine. `routed` tells policy that one was used.
         sandboxes, peer_ip = self._table.sandboxes, end.peer[0]
         own_sandbox = sandboxes.get((self._table.program(end.program) or {}).get("sandbox", 0))
         is_virtual = self._table.names_of(peer_ip) is not None
@@ -126,7 +126,7 @@ class PeerResolver:
         may_use_gateway = is_remote_client and self._entries[end.program].options.egress == GATEWAY
         if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
             if real_peer is not None and is_loopback(real_peer[0]):
-                return [outside]  # this host's gateway process forwards it (linux/placeholder.py)
+                return [outside]  # it is connected to this host's gateway process, which forwards it outside
             peers.append(outside)  # it may have used an egress gateway that has since moved or failed
         return peers
 
@@ -197,7 +197,7 @@ class PeerResolver:
         """Infer the peers from the service table, for a host that is too old to be asked or does not reply."""
         if rows := self._listeners(host, end, vip, real_peer):
             return [PeerCandidate(self._access.party(row)) for row in rows]
-        # A failed host's records are deleted, which would make it look like a version from before policies.
+        # Version 0.1.0 (`groups_only`) cannot be asked. A failed host looks the same, because its records are deleted.
         is_old = self._access.groups_only(host) and self._members.get(host, {}).get("state") == "alive"
         reason = f"host {host} {'is too old to tell' if is_old else 'does not tell'} the other program's tags"
         if is_old and end.server:  # a client that also listens has its tags in the table

@@ -69,7 +69,7 @@ _RESTART_DELAY = 0.3
 
 
 class Router:
-    """Connects gossip, replication, keys and trust. `options.memory` is the path of the saved membership."""
+    """Connects gossip, replication, keys and trust."""
 
     def __init__(self, control: socket.socket, run_dir: str, counters: Counters, options: messages.StartRouter) -> None:
         self._counters, self._options = counters, options
@@ -87,7 +87,7 @@ class Router:
             self.on_ring_received,
             lambda key, count: self._keys.merge_usage(key, count),
         )
-        self._trust = Trust(settings, options.memory, table, self)
+        self._trust = Trust(settings, options.membership_path, table, self)
         self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
         # If only the router has restarted, the others are probably alive: they get time to answer first.
         members.lists_absent = options.starting
@@ -128,7 +128,7 @@ class Router:
         self._replication.announce()  # tell the others whether programs keep running on standby
         serf_leave = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
         await asyncio.gather(self._members.node.leave(_LEAVE_TIMEOUT), *serf_leave)
-        if self._trust.member is not None and not os.path.lexists(self._options.memory):  # it has left for good
+        if self._trust.member is not None and not os.path.lexists(self._options.membership_path):  # it has left
             await self._trust.member.leave()
 
     async def _start_gossip(self, host_queries: HostQueries) -> None:
