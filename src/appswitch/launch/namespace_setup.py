@@ -66,7 +66,7 @@ class NamespacePlan(NamedTuple):
 class ProgramNamespace(NamedTuple):
     """The descriptors in a new namespace that the switch needs. All are non-blocking and close-on-exec."""
 
-    device_kind: str  # for `device.read_packet` and `device.write_packet`
+    device_kind: str  # for `device.write_packet`
     device_fd: int
     device_ifindex: int  # in the program's namespace
     acceptor_v4: int  # listens on 127.0.0.1, port ACCEPTOR_PORT
