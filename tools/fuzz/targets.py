@@ -103,7 +103,7 @@ def _sealing() -> Envelope:
 def gossip_stream(data: bytes) -> None:
     """Fuzz a stream message, in clear text and encrypted. Reading it whole or in pieces must give the same result."""
     cut, data = data[0] + 1 if data else 1, data[1:]
-    keys = SealingKeys([_KEY], nonce=lambda: bytes(12))
+    keys = SealingKeys([_KEY])
     for ring_, octets in ((None, data), (keys, data), (keys, stream_framing.seal(data, _LABEL, keys))):
         label = _LABEL if ring_ else b""
         assert _read(label, ring_, [octets]) == _read(
