@@ -31,9 +31,10 @@ def main(values: Values) -> int:
     rows = []
     for check, finding in findings:
         rows.append((check, finding.state, finding.text))
-        if finding.mend:  # the fix
-            rows.append((" ", "fix", finding.mend))
-    document = [{"check": check} | finding._asdict() for check, finding in findings]
+        if finding.fix:
+            rows.append((" ", "fix", finding.fix))
+    # "mend" is the released JSON key for the fix.
+    document = [{"check": check, "state": state, "text": text, "mend": fix} for check, (state, text, fix) in findings]
     exit_code = report(values, document, ("CHECK", "STATE", "VALUE"), rows)
     return exit_code or int(any(finding.state == PROBLEM for _, finding in findings))
 

@@ -126,7 +126,7 @@ def test_doctor_finds_flat_names_by_the_engines_settings(tmp_path: Path, monkeyp
     container(tmp_path, "install", engine, "--names", "flat")
     [finding] = checks.containers(None)
     assert finding.state == "note"
-    assert f"container install {engine} --dir {tmp_path}/runtime --names scoped" in finding.mend
+    assert f"container install {engine} --dir {tmp_path}/runtime --names scoped" in finding.fix
     container(tmp_path, "install", engine, "--names", "scoped")
     assert [finding.state for finding in checks.containers(None)] == ["ok"]
     (tmp_path / "runtime/settings").unlink()

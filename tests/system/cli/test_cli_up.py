@@ -75,7 +75,7 @@ def test_a_released_switch(
         switch.cli(*run)
         switch.cli("drain", "--host", ".")
     facts = HostFacts(modes.MYSELF.uid, RunDir(str(switch.run_dir)), None, switch.ask("status"), [], [])
-    [note] = [finding for finding in host.switch(facts) if finding.mend == "`appswitch up --upgrade`"]
+    [note] = [finding for finding in host.switch(facts) if finding.fix == "`appswitch up --upgrade`"]
     assert note.text.startswith(f"{version} is up")
 
     switch.up()

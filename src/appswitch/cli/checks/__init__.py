@@ -17,11 +17,11 @@ OK, NOTE, PROBLEM = "ok", "note", "problem"
 
 
 class Finding(NamedTuple):
-    """One result of a check. `mend` says how to fix it. The field names are JSON keys of `doctor`."""
+    """One result of a check. `fix` tells the user what to do about it."""
 
     state: str
     text: str
-    mend: str | None = None
+    fix: str | None = None
 
 
 class HostFacts(NamedTuple):
