@@ -5,6 +5,8 @@
 
 #include <sys/un.h>
 
+#define RESET_REQUEST 0xa5 /* BYTE in peer/unix_reset.py */
+
 union one_descriptor {
     struct cmsghdr head;
     char buffer[CMSG_SPACE(sizeof(int))];
@@ -98,5 +100,8 @@ int carrier_receive(int carrier, struct note *note)
     if (note->word)
         checked(recv(end, &(char){0}, 1, MSG_DONTWAIT));
     note->word = 0;
+    unsigned char urgent;
+    if (note->kind == UNIX && recv(end, &urgent, 1, MSG_OOB | MSG_PEEK | MSG_DONTWAIT) == 1 && urgent == RESET_REQUEST)
+        return own(as_int(METHOD(GET(core.worker, receiver), apply_reset, integer(disown(end)))));
     return end;
 }

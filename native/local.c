@@ -92,8 +92,7 @@ static bool unix_is_wanted(const struct attempt *attempt)
         return false;
     Object service_transport = GET(attempt->row, transport),
            call_site = unsigned_integer(call->raw.data.instruction_pointer);
-    bool is_safe = core.buffers_suffice && no_exception(PyUnicode_Compare(service_transport, SUPPORT(AUTO_TCP))) &&
-                   !is_true(CACHED(dies_of_sigpipe, caller_thread(call), call_site));
+    bool is_safe = core.buffers_suffice && !is_true(CACHED(dies_of_sigpipe, caller_thread(call), call_site));
     return is_true(
         CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
 }

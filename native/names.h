@@ -46,7 +46,7 @@
         AT(Note, server_port, 4) \
     CLASS(Buffers) X(enough) X(option) X(pass_rights) \
     CLASS(Peers) X(_pids) \
-    CLASS(Receiver) X(_postpone) X(is_connection) X(receive) \
+    CLASS(Receiver) X(_postpone) X(apply_reset) X(is_connection) X(receive) \
     CLASS(Hosts) X(_peers) X(_sender) X(_silent) X(ring) \
     CLASS(Peer) X(_next_check_at) X(_lost) X(_plain_until) X(unanswered) \
     CLASS(Handshakes) X(by_cookie) X(check_soon) X(checking) X(escalate) X(fd) \
@@ -74,7 +74,7 @@
     CLASS(LastReference) X(_open_epoll) X(fd) \
     CLASS(socket) X(fileno) \
     CLASS(frozenset) X(isdisjoint) \
-    CLASS(core_support) X(AUTO_TCP) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
+    CLASS(core_support) X(COUNTERS) X(DELAYING) X(EPOLL_LARGE) X(MAX_EPOLLS_SEARCHED) X(RECEIVE_BUFFER) \
         X(SEND_BUFFER) X(MIN_TIMEOUT) X(TCP_ONLY) X(Call) X(End) X(Note) X(Reach) X(WaitingCall) X(acceptor_for) \
         X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \

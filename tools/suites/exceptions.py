@@ -5,7 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 EPIPE = "When the peer has closed or has shut both directions, poll adds `POLLHUP`; the first send gives `EPIPE`"
-LINGER = "Closing with `SO_LINGER {1, 0}` set after connect() is a clean close, not a reset."
 ADDRESS = "`sendto()` with an address on a connected socket gives `EISCONN` (TCP ignores the address)."
 ROOM = "`SO_SNDBUF` and `SO_RCVBUF` read back as they were set, and limit nothing"
 
@@ -30,7 +29,6 @@ EXCEPTIONS = (
     Listed("test_ssl.SimpleBackgroundTests.test_bio_handshake", UNIX, EPIPE),
     Listed("test_ssl.SimpleBackgroundTests.test_bio_read_write_data", UNIX, EPIPE),
     Listed("test_ssl.TestPreHandshakeClose.test_preauth_data_to_tls_client", UNIX, EPIPE),
-    Listed("test_ssl.TestPreHandshakeClose.test_preauth_data_to_tls_server", UNIX, LINGER),
     *(
         Listed(f"test_asyncio.test_sendfile.{loop}.test_sendfile_close_peer_in_the_middle_of_receiving", UNIX, ROOM)
         for loop in ("EPollEventLoopTests", "PollEventLoopTests", "SelectEventLoopTests")

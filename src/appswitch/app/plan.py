@@ -14,6 +14,8 @@ from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
 from appswitch.text.similar import similar_names
 
+#: Parts connect by TCP, so that they behave on one host as they do across hosts.
+TRANSPORT_OPTION = "--transport=tcp"
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
@@ -68,7 +70,9 @@ class Part(NamedTuple):
         return same_links and all(getattr(self, field) == getattr(other, field) for field in fields)
 
     def arguments(self) -> list[str]:
-        return [*self.options, *link_options(self.links)]
+        """Return the options of `appswitch run`. The default transport is not in `options`, so it restarts no part."""
+        has_transport = any(option.startswith("--transport=") for option in self.options)
+        return [*self.options, *link_options(self.links), *([] if has_transport else [TRANSPORT_OPTION])]
 
     def environment(self, base: Mapping[str, str], instance: int) -> dict[str, str]:
         variables = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}

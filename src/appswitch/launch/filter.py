@@ -57,6 +57,7 @@ GET_SOCKET = (
     sockopt.SO_ERROR,  # the switch tries the next instance before the program sees a failure
 )
 SET_SOCKET = (
+    socket.SO_LINGER,
     sockopt.SO_SNDBUF,
     sockopt.SO_RCVBUF,
     sockopt.SO_SNDBUFFORCE,

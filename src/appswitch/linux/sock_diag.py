@@ -25,6 +25,7 @@ _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT = 1 << 2, 1 << 6, 1 << 8
 _UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
+_DIAG_PEER, _SHOW_PEER = 2, 0x4  # UNIX_DIAG_PEER, UDIAG_SHOW_PEER
 _SHOW_QUEUE = 0x10  # UDIAG_SHOW_RQLEN
 _NESTED, _REQUEST_STORAGES, _REQUEST_MAP = 0x8000, 2, 1
 #: INET_DIAG_SK_BPF_STORAGES, SK_DIAG_BPF_STORAGE, SK_DIAG_BPF_STORAGE_MAP_VALUE
@@ -64,6 +65,22 @@ def unix_queues(netlink: socket.socket) -> dict[int, int]:
     """Return the length of each Unix listener's accept queue by cookie, omitting empty queues."""
     bodies = _unix_sockets(netlink, LISTEN, _SHOW_QUEUE)
     return {_number(body, _UNIX_COOKIE): length for body in bodies if (length := _number(body, _UNIX_QUEUE))}
+
+
+class UnixPeer(NamedTuple):
+    inode: int
+    cookie: int
+
+
+def unix_peer(netlink: socket.socket, inode: int) -> UnixPeer | None:
+    """Return the peer of the Unix socket with this inode, or None if the peer was closed."""
+
+    def describe(inode: int) -> bytes:
+        request = _UNIX_REQUEST.pack(socket.AF_UNIX, 0, 0, _ALL_STATES, inode, _SHOW_PEER, _ANY_COOKIE)
+        return _lookup(netlink, request) if inode else b""
+
+    peer = int.from_bytes(frames.attributes(describe(inode), _UNIX_ANSWER_SIZE).get(_DIAG_PEER, b""), "little")
+    return UnixPeer(peer, _number(body, _UNIX_COOKIE)) if (body := describe(peer)) else None
 
 
 def _is_shut_down(body: bytes) -> bool:
@@ -128,10 +145,9 @@ def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
     socket_id = struct.pack("!HH16s16s4x8s", local[1], peer[1], *addresses, _ANY_COOKIE)
     request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _ALL_STATES, socket_id)
     with open_socket() as netlink:
-        netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.REQUEST, request, 1))
-        kind, _, body = next(frames.messages(netlink.recv(1 << 12, socket.MSG_DONTWAIT)))
+        body = _lookup(netlink, request)
     # If there is no such connection, the kernel returns a listener on that port. A closed socket has no inode.
-    if kind != _SOCK_DIAG_BY_FAMILY or _peer(body) != peer or not any(body[_INODE]):
+    if not body or _peer(body) != peer or not any(body[_INODE]):
         return None
     return _number(body, _UID)
 
@@ -184,6 +200,13 @@ def _inet_sockets(netlink: socket.socket, protocol: int, states: int, attributes
 def _number(body: bytes, field: slice) -> int:
     """Return a field that is in host byte order, which is little-endian on all supported machines."""
     return int.from_bytes(body[field], "little")
+
+
+def _lookup(netlink: socket.socket, request: bytes) -> bytes:
+    """Request one socket, and return the body of its message, or b"" if it does not exist. No dump may be pending."""
+    netlink.send(frames.pack(_SOCK_DIAG_BY_FAMILY, frames.REQUEST, request, 1))
+    kind, _, body = next(frames.messages(netlink.recv(1 << 12, socket.MSG_DONTWAIT)))
+    return body if kind == _SOCK_DIAG_BY_FAMILY else b""
 
 
 def _dump(netlink: socket.socket, request: bytes) -> list[bytes]:

@@ -134,7 +134,11 @@ class ProgramSpec:
     health_timeout = Duration("timeout of a health check, at most the interval", default=2.0, limits=(0.1, 3600))
     health_failures = Count("consecutive failures that make it unhealthy", default=3, maximum=100)
     health_successes = Count("consecutive passes that make it healthy again", default=2, maximum=100)
-    transport = OneOf("KIND", "how it connects on this host: auto, tcp or unix", ("auto", "tcp", "unix"))
+    transport = OneOf(
+        "KIND",
+        "how it connects on this host: auto, tcp or unix (default: as `up --transport`)",
+        ("auto", "tcp", "unix"),
+    )
     wait_for = Repeated("NAME[:PORT]", "make its connections to this service wait until it is up")
     wait_timeout = Duration("timeout for --wait-for", default=60.0, limits=(1e-9, 366 * 86400))
     expose = Repeated("[[ADDRESS:]HOSTPORT:]PORT", "publish its port at a port of this host")

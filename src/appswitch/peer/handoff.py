@@ -23,9 +23,10 @@ from typing import NamedTuple
 from appswitch.linux import features
 from appswitch.linux.sockopt import SO_PASSRIGHTS, SO_SNDBUFFORCE
 from appswitch.linux.view import view
+from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.counters import Counters
-from appswitch.table.ends import TCP
+from appswitch.table.ends import TCP, UNIX
 
 log = logging.getLogger("appswitch.worker")
 
@@ -172,12 +173,20 @@ class Receiver:
                 if note.marker:
                     view(end).recv(1, _NO_WAIT)
                     note = note._replace(marker=0)
+                if note.kind == UNIX and unix_reset.urgent_byte(view(end)) == unix_reset.BYTE:
+                    end = self.apply_reset(end)
             elif self.is_connection(fd):
                 end = fd
             return (end, note) if end >= 0 else None
         finally:
             if end != fd:
                 os.close(fd)
+
+    def apply_reset(self, end: int) -> int:
+        """Return the end, or its replacement, of a connection whose client has set SO_LINGER {1, 0} before accept()."""
+        if (replacement := unix_reset.apply_request(end, self._buffers.apply)) != end:
+            os.close(end)
+        return replacement
 
     def is_connection(self, fd: int) -> bool:
         """Prepare a carrier of version 0.1.0, which is itself the connection. Return False if it is unusable."""

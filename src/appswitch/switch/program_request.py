@@ -33,8 +33,9 @@ class ProgramRequest:
     argv: tuple[str, ...]
     user: int | None = None
     hostname: str | None = None
-    #: Whether `--egress` was given. Otherwise the host's default applies.
+    #: Whether `--egress` and `--transport` were given. Otherwise the host's defaults apply.
     chose_egress: bool = False
+    chose_transport: bool = False
 
 
 def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: int | None = None) -> ProgramRequest:
@@ -63,6 +64,7 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
         user,
         hostname,
         ProgramSpec.egress in spec.given,
+        ProgramSpec.transport in spec.given,
     )
 
 

@@ -173,9 +173,10 @@ class Registry:
         shared: Iterable[str] = (),
         per_user: int = PER_USER,
         egress: str = trap_options.ALLOW,
+        transport: str = trap_options.AUTO,
     ) -> None:
-        #: The default `--egress` for programs that do not set it.
-        self.egress = egress
+        #: The defaults of `--egress` and `--transport`, for programs that do not set them.
+        self.egress, self._transport = egress, transport
         self.network = network
         self._per_user = per_user
         self._unlimited = {0, os.geteuid()}
@@ -233,6 +234,8 @@ class Registry:
         entry.hostname, entry.chose_egress = request.hostname, request.chose_egress
         if not request.chose_egress:
             entry.options = replace(entry.options, egress=self.egress)
+        if not request.chose_transport and entry.options.generator != trap_options.KERNEL:
+            entry.options = replace(entry.options, transport=self._transport)
         if entry.options.publish:
             entry.options = replace(entry.options, publish=self._claim_ports(entry, hosts))
         self.entries[number] = entry

@@ -124,6 +124,9 @@ class Listeners:
         """Return the listener or guest with this cookie."""
         return self._by_cookie.get(cookie) or self._guests.get(cookie)
 
+    def on_port(self, program: TrappedProgram, port: int) -> list[Listener]:
+        return [item for item in self._by_cookie.values() if item.program == program.number and item.name[1] == port]
+
     def at_path(self, path: str) -> Listener | None:
         return next((item for item in self._all() if item.row.listener == path), None)
 
@@ -292,8 +295,7 @@ class Listeners:
     def drop_closed(self, program: TrappedProgram, port: int) -> bool:
         """Drop the program's closed listeners on a port now. Returns whether any held the port, or still does."""
         still_reserved = self.reserved_ports.is_held(program, port)
-        on_port = [item for item in self._by_cookie.values() if item.program == program.number and item.name[1] == port]
-        if not on_port:
+        if not (on_port := self.on_port(program, port)):
             return still_reserved
         self.accepting.forget_cancelled()
         live = self.live()

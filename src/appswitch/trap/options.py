@@ -13,7 +13,9 @@ from appswitch.model.publication import GatewayPort
 from appswitch.model.service import KERNEL_LISTENER
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
-AUTO, TCP, UNIX = ProgramSpec.transport.choices
+AUTO, TCP, UNIX = TRANSPORTS = ProgramSpec.transport.choices
+#: Replaces `auto` once a program is known to need TCP: it would die of SIGPIPE, or it aborts connections.
+AUTO_TCP = "auto-tcp"
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
 SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
 
@@ -24,7 +26,9 @@ def unix_is_wanted(client_transport: str, service_transport: str, auto_prefers_u
     `auto_prefers_unix` means that a pair is safe here, and buffers as much as TCP does.
     """
     requested = (client_transport, service_transport)
-    return TCP not in requested and service_transport != KERNEL_LISTENER and (UNIX in requested or auto_prefers_unix)
+    if TCP in requested or service_transport == KERNEL_LISTENER:
+        return False
+    return UNIX in requested or (auto_prefers_unix and AUTO_TCP not in requested)
 
 
 class WaitFor(NamedTuple):

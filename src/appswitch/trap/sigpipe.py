@@ -13,19 +13,19 @@ from socket import SOCK_CLOEXEC
 
 from appswitch.linux.procfs import Dispositions, dispositions
 from appswitch.linux.seccomp import Call
+from appswitch.model.states import UP
 from appswitch.trap import options
+from appswitch.trap.options import AUTO_TCP
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
-#: A listener's transport in the service table (its *row*) if its program asked for `auto`, but would die of the signal.
-AUTO_TCP = "auto-tcp"
 _MAX_CACHED_THREADS = 256
 _UNKNOWN = Dispositions(0, 0)
 
 
 def requested_transport(transport: str) -> str:
-    """Return the `--transport` that the program of a row with this transport was started with."""
+    """Return the `--transport` that the program of a service with this transport was started with."""
     return options.AUTO if transport == AUTO_TCP else transport
 
 
@@ -65,8 +65,7 @@ def at_accept(worker: Worker, program: TrappedProgram, call: Call, listener: Lis
     if len(listener.accepted_by) >= _MAX_CACHED_THREADS:
         listener.accepted_by.clear()
     listener.accepted_by[call.tid] = call.ip
-    row = listener.row
-    if row.transport not in (options.AUTO, AUTO_TCP) or worker.listeners.get(listener.cookie) is not listener:
+    if listener.row.transport not in (options.AUTO, AUTO_TCP):
         return
     signals = _dispositions_of(call.tid, call.ip)
     # This is how inetd(8) behaves: it reaps its children, and they inherit the connection across exec.
@@ -74,9 +73,14 @@ def at_accept(worker: Worker, program: TrappedProgram, call: Call, listener: Lis
     listening_pid, _ = listener.holder  # 0 if unknown
     passes_on = inherited and listening_pid in (0, program.group(call.tid))
     if passes_on or signals.are_default(signal.SIGPIPE):
-        listener.sigpipe_is_fatal = True
-    transport = AUTO_TCP if listener.sigpipe_is_fatal else options.AUTO
-    if transport != row.transport:
+        listener.needs_tcp = True
+    set_transport(worker, listener, AUTO_TCP if listener.needs_tcp else options.AUTO)
+
+
+def set_transport(worker: Worker, listener: Listener, transport: str) -> None:
+    """Change the transport that the service table has for a listener of this worker."""
+    row = listener.row
+    if transport != row.transport and row.state == UP and worker.listeners.get(listener.cookie) is listener:
         try:
             worker.table.put_service(replace(row, transport=transport))
         except OSError as error:

@@ -15,7 +15,7 @@ from appswitch.trap.program import TrappedProgram, as_int
 
 
 class SocketFinder:
-    """Locates a socket by its `inode` and its program's `namespace`. `hints` are (pid or tid, fd) to check first."""
+    """Locates a socket by its `inode` and its program's `namespace` (0 for any). `hints` are likely (pid, fd)."""
 
     def __init__(self, namespace: int, inode: int, *hints: tuple[int, int]) -> None:
         self._namespace, self._inode, self._hints = namespace, inode, hints
@@ -32,7 +32,7 @@ class SocketFinder:
             if (fd := self._copy(*hint)) >= 0:
                 return fd
         for pid in procfs.processes() if may_exist() else ():
-            if procfs.network_namespace(pid) == self._namespace:
+            if self._namespace in (0, procfs.network_namespace(pid)):
                 for number in procfs.descriptors_of_kind(pid, f"socket:[{self._inode}]"):
                     if (fd := self._copy(pid, number)) >= 0:
                         self._hints = ((pid, number),)

@@ -85,7 +85,7 @@ class Listener:
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for identity headers
     accepted_by: dict[int, int] = field(default_factory=dict)  # thread -> the code address of its last accept() call
-    sigpipe_is_fatal: bool = False  # whether SIGPIPE, which Unix sockets raise sooner than TCP, would kill one of them
+    needs_tcp: bool = False  # whether one of them would die of a Unix socket's early SIGPIPE, or aborts connections
     accepts: int = 0  # the number of connections accepted so far
     #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)

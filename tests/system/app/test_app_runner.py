@@ -58,6 +58,8 @@ def test_parts_start_in_order_meet_on_localhost_and_stop_in_reverse(folder, own_
     assert shop.events() == [f"{part} {what}" for part in ("db", "api", "web") for what in ("started", "listening")]
     assert browse(own_host, "shop", 5173) == (200, "shop/web#1")
     assert shop.ask("5000", "5173>6379") == ["shop/api#1", "shop/db#1"]
+    assert {row["transport"] for row in own_host.ask("services")} == {"tcp"}
+    assert own_host.ask("status")["counters"]["unix"] == 0
     assert [(row["state"], row["ports"]) for row in shop.ps().values()] == [
         ("ready", [6379]),
         ("done", []),

@@ -30,7 +30,7 @@ SHOWN: dict[str, Program] = {
     "reset_after_end": PAIR + at("shutdown", 3, 1) + at("send", 2, 9, 0) + at("close", 3) + at("recv", 2, 9, 0),
     "state": PAIR + at("shutdown", 2, 1) + at("getsockopt", 2, 6, 11, 1),
     "over": PAIR + at("shutdown", 3, 1) + at("shutdown", 2, 1) + at("getpeername", 2),
-    "linger_late": PAIR + at("setsockopt", 2, 1, 13, RESET) + at("close", 2) + at("recv", 3, 1, 0),
+    "linger_late": PAIR + at("setsockopt", 2, 1, 13, RESET) + at("poll", 2),
     "listener_data": SERVER + at("recv", 1, 1, 0),
     "disconnected": PAIR + at("disconnect", 2) + at("recv", 3, 1, 0),
     "shut_unasked": SERVER + CALLER + at("connect", 2, "own", 1) + at("shutdown", 2, 0) + at("connect", 2, "own", 1),

@@ -56,7 +56,7 @@ def counters(switch: Switch) -> dict[str, int]:
 DIFFERENCES = {
     "peer_has_closed": ["IN|OUT|HUP|RDHUP", "EPIPE"],
     "peer_reads_no_more": "EPIPE",
-    "reset_asked_for_after_connect": "",
+    "reset_asked_for_before_a_read": "",
     "connect_waiting_for_a_listener_that_closes": "Connection reset by peer",
     "listener_read_and_written": ["EINVAL", "ENOTCONN"],
     "listener_of_a_child_polled_by_its_parent": "-",

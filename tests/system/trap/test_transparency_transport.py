@@ -147,3 +147,16 @@ def test_small_buffers_without_privilege_mean_tcp(
         "written_before_accept",
         "a_full_pipe_says_so",
     )
+
+
+def test_up_sets_the_default_transport(mode: Mode, new_switch: Callable[..., Switch], python: str) -> None:
+    switch = new_switch()
+    switch.up("--transport", "tcp")
+    for name, options in (("default", ()), ("chosen", ("--transport", "auto"))):
+        server = switch.run([python, "-c", SERVER], name=name, options=options)
+        switch.wait_service(name, 7000)
+        switch.run([python, "-c", CLIENT.replace('"server"', repr(name))], options=options)
+        server.wait_output("hello")
+    rows = switch.cli("ps", "--connections", "-o", "json")
+    found = {row["name"]: row["transport"] for row in rows if row["side"] == "server"}
+    assert found == {"default": "tcp", "chosen": "unix" if mode.has_unix_pairs else "tcp"}

@@ -26,7 +26,7 @@ from appswitch.app.file.document import (
     FileError,
     format_value,
 )
-from appswitch.app.plan import Part, Plan, digest, identity_options, link_options
+from appswitch.app.plan import TRANSPORT_OPTION, Part, Plan, digest, identity_options, link_options
 from appswitch.model import app_tags
 from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
@@ -100,7 +100,7 @@ class Planner:
         options += [f"--ip={source.document.ip}"] if source.document.ip else []
         options += link_options(self._links(root))
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
-        return Plan(root.host, self._file, parts, source.dotenv | source.document.env, options)
+        return Plan(root.host, self._file, parts, source.dotenv | source.document.env, [*options, TRANSPORT_OPTION])
 
     def _add_file(self, scope: _Scope) -> list[str]:
         """Add the parts of a file and of its includes, and return their keys."""

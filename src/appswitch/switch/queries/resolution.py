@@ -34,7 +34,6 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 from appswitch.trap import options
-from appswitch.trap.sigpipe import AUTO_TCP
 
 _DNS_PORT = 53
 #: The reasons of refusals that `resolve` words differently from `flows`.
@@ -211,7 +210,7 @@ def _instance_row(view: View, row: Service, client: ProgramEntry | None) -> Row:
     if row.remote:
         transport = "remote"
     else:
-        is_unix_suitable = Buffers.probe().enough and row.transport != AUTO_TCP and not _is_killed_by_sigpipe(client)
+        is_unix_suitable = Buffers.probe().enough and not _is_killed_by_sigpipe(client)
         transport = "unix" if options.unix_is_wanted(requested, row.transport, is_unix_suitable) else "tcp"
     return {
         "instance": row.instance,

@@ -15,7 +15,7 @@ from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch.registry import PER_USER
 from appswitch.switch.settings import parsers
 from appswitch.text.command_line import Option
-from appswitch.trap.options import ALLOW, EGRESS
+from appswitch.trap.options import ALLOW, AUTO, EGRESS, TRANSPORTS
 
 T = TypeVar("T")
 GOSSIP_PORT = 7942
@@ -161,6 +161,9 @@ class SwitchSpec(Spec):
     )
     egress = Setting(
         "--egress RULE", "default of `run --egress`: allow, gateway or deny", parsers.one_of(*EGRESS), ALLOW
+    )
+    transport = Setting(
+        "--transport KIND", "default of `run --transport`: auto, tcp or unix", parsers.one_of(*TRANSPORTS), AUTO
     )
     egress_gateway = Setting(
         "--egress-gateway", "act as an egress gateway for the cluster's programs", parsers.BOOLEAN, "false"

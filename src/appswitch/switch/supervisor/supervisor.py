@@ -74,7 +74,7 @@ class Supervisor:
         run_keeper: Callable[[FdStore, ProcessLink], None],
     ) -> None:
         self._settings = settings
-        registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress)
+        registry = Registry(settings.network, settings.shared, settings.per_user, settings.egress, settings.transport)
         loop = SupervisorLoop()
         forks = Forks(loop, self._detach_after_fork)
         self._keeper = KeeperLink(loop, fd_store, link, run_keeper, forks)

@@ -21,6 +21,7 @@ from appswitch.peer import handoff
 from appswitch.table.ends import HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap import listener_options
 from appswitch.trap.calls.connect import connect_to
+from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
@@ -35,6 +36,7 @@ _BINDTODEVICE = (SOL_SOCKET, sockopt.SO_BINDTODEVICE)
 _BINDING = (_BINDTODEVICE, (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX))
 _RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, sockopt.SO_RCVTIMEO_NEW))
 _PEERNAME, _BUF_LOCK = (SOL_SOCKET, sockopt.SO_PEERNAME), (SOL_SOCKET, sockopt.SO_BUF_LOCK)
+_LINGER = (SOL_SOCKET, socket.SO_LINGER)
 _ERROR, _DOMAIN = (SOL_SOCKET, sockopt.SO_ERROR), (SOL_SOCKET, SO_DOMAIN)
 _NODELAY, _INFO = (IPPROTO_TCP, socket.TCP_NODELAY), (IPPROTO_TCP, socket.TCP_INFO)
 _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
@@ -66,6 +68,9 @@ def is_netfilter(level: int, name: int) -> bool:
 
 def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     level, name, length = as_int(call.a1), as_int(call.a2), as_int(call.a4)
+    if (level, name) == _LINGER:
+        set_linger(worker, program, call)
+        return
     if (emulated := _emulated_socket(worker, program, call, level, name)) is None:
         program.proceed(call)
         return

@@ -44,11 +44,7 @@ def is_possible(attempt: Attempt, service_transport: str) -> bool:
         attempt.find_registrations()
         return True  # its own TCP socket was already replaced
     program, call = attempt.program, attempt.call
-    is_safe = (
-        attempt.worker.buffers.enough
-        and service_transport != sigpipe.AUTO_TCP
-        and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
-    )
+    is_safe = attempt.worker.buffers.enough and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
     if not options.unix_is_wanted(program.options.transport, service_transport, is_safe):
         return False
     if not TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):

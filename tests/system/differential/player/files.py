@@ -31,7 +31,7 @@ class File:
     gone: bool = False
     reset: bool = False
     after_end: bool = False
-    linger: str = ""  # when SO_LINGER {1, 0} was set: "before" or "after" connect()
+    linger: bool = False  # whether SO_LINGER {1, 0} was set
     shut: set[str] = field(default_factory=set)
     news: bool = False
     edges: set["File"] = field(default_factory=set)  # epolls where it is or was with EPOLLET and EPOLLOUT

@@ -11,7 +11,7 @@ DIFFERENCES: dict[str, tuple[tuple[str, ...], str]] = {
     "reset_after_end": ((UNIX,), "a reset after the peer's end is seen as ECONNRESET; TCP tells of the end only"),
     "state": ((UNIX,), "TCP_INFO tells of the peer's end, and of nothing else that has happened"),
     "over": ((UNIX,), "shutdown(), getpeername() on a connection that both sides have ended succeed"),
-    "linger_late": ((UNIX,), "SO_LINGER {1, 0} set after connect() makes no reset"),
+    "linger_late": ((UNIX,), "SO_LINGER {1, 0} set after connect() shows in poll, and a read cancels it"),
     "listener_data": ((UNIX, TCP), "recv() and send() on a listener give other errors"),
     "disconnected": ((UNIX,), "connect(AF_UNSPEC) makes no reset; data calls then tell of an end"),
     "shut_unasked": ((UNIX,), "shutdown() before connect() has succeeded is forgotten, or the next one gives 0"),

@@ -355,7 +355,6 @@ class Play:
     def _before_end(self, process: _Process, slot: int, file: File, last: bool) -> None:
         if last and file.kind == "socket":
             self.settle(process, slot, file)  # unread bytes decide between an end and a reset
-            self.without("linger_late", file.linger == "after" and file.peer is not None)
 
     def _shutdown(self, process: _Process, slot: int, how: int) -> Any:
         file = self.file(process, slot)
@@ -395,9 +394,10 @@ class Play:
         late = file.state == "listening" and level == 1 and name in _INHERITED_EARLY
         self.without("listener_late", late)
         self.without("over", file.over and (level, name) == _IPV6_V6ONLY)
+        aborts = (level, name) == _SO_LINGER and value == _RESET
+        self.without("linger_late", aborts and file.peer is not None)
         result = process.act("setsockopt", slot, level, name, value)
-        if result == 0 and (level, name) == _SO_LINGER and value == _RESET:
-            file.linger = "before" if file.state in ("new", "bound", "refused") else "after"
+        file.linger |= result == 0 and aborts
         if result == 0 and (level, name) == _IPV6_V6ONLY:
             file.v6only = value != "00000000"
         return result

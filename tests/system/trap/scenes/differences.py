@@ -29,10 +29,11 @@ def peer_reads_no_more() -> object:
 
 
 @scene
-def reset_asked_for_after_connect() -> object:
-    """SO_LINGER {1, 0} then is a clean end."""
+def reset_asked_for_before_a_read() -> object:
+    """A read that finds no data cancels SO_LINGER {1, 0}."""
     client, server = pair()
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
+    told(client.recv, 1, socket.MSG_DONTWAIT)
     client.close()
     return told(lambda: server.recv(1).decode())
 
@@ -80,7 +81,7 @@ def listener_of_a_child_polled_by_its_parent() -> object:
 
 @scene
 def options_of_a_listener_set_late() -> object:
-    """Four options are inherited as they were when listen() was called."""
+    """Three options are inherited as they were when listen() was called."""
     server = listening()
     server.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     server.setsockopt(socket.SOL_SOCKET, socket.SO_RCVTIMEO, timeval(100))

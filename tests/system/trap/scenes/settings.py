@@ -122,7 +122,7 @@ def differing_in_general(level: int, name: int) -> bool:
     return level == SOL_SOCKET and name in LATE
 
 
-LATE = (socket.SO_KEEPALIVE, socket.SO_LINGER, socket.SO_RCVTIMEO, socket.SO_SNDTIMEO)
+LATE = (socket.SO_KEEPALIVE, socket.SO_RCVTIMEO, socket.SO_SNDTIMEO)
 
 
 def each_set(stage: str) -> dict[str, object]:

@@ -1,0 +1,100 @@
+"""Handles setsockopt(SO_LINGER), with which a program aborts a connection: after {1, 0}, close() must send a reset.
+
+A TCP socket needs no help. For a Unix socket that stands in for one, `peer.unix_reset` arranges the reset. That holds
+only until the program next reads to the end of its input, so later connections of the same kind use TCP. An `End` is a
+worker's record of a connected socket.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import struct
+from dataclasses import replace
+from socket import SO_LINGER, SO_OOBINLINE, SOL_SOCKET
+
+from appswitch.linux import namespace, procfs, sock_diag
+from appswitch.linux.seccomp import Call
+from appswitch.linux.view import release, view
+from appswitch.peer import unix_reset
+from appswitch.peer.tcp import RESET_AT_CLOSE
+from appswitch.table.ends import UNIX, End
+from appswitch.trap import options, sigpipe
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.socket_finder import SocketFinder
+from appswitch.trap.sockets import Listener
+from appswitch.trap.worker import Worker
+
+_LINGER = struct.Struct("ii")
+
+
+def set_linger(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Set the option on a Unix socket or a listener of the switch, or leave any other socket to the kernel."""
+    with program.socket_of(call) as sock:
+        cookie = cookie_of(sock)
+        end = worker.end_of(cookie, sock)
+        listener = None if end else worker.listeners.of(cookie, sock)
+        if listener is None and (end is None or end.kind != UNIX):
+            program.proceed(call)
+            return
+        if as_int(call.a4) < _LINGER.size:
+            raise Failure(errno.EINVAL)
+        value = program.read(call, call.a3, _LINGER.size)
+        sock.setsockopt(SOL_SOCKET, SO_LINGER, value)
+        is_on, seconds = _LINGER.unpack(value)
+        aborts = is_on and not seconds
+        if listener is not None:
+            _set_inherited(worker, listener, RESET_AT_CLOSE if aborts else value)
+        elif end is not None and aborts:
+            _arrange_reset(worker, program, sock, end)
+            _prefer_tcp(worker, program, end)
+        else:
+            unix_reset.discard(sock)
+    program.reply(call)
+
+
+def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
+    """Make accepted sockets inherit the value. Those that are to reset use TCP, as if it were set before listen()."""
+    others = [option for option in listener.inherited if option[:2] != (SOL_SOCKET, SO_LINGER)]
+    listener.inherited = [*others, (SOL_SOCKET, SO_LINGER, value)]
+    if listener.native >= 0:
+        view(listener.native).setsockopt(SOL_SOCKET, SO_LINGER, value)  # for the next worker
+    if value == RESET_AT_CLOSE:
+        sigpipe.set_transport(worker, listener, options.TCP)
+
+
+def _arrange_reset(worker: Worker, program: TrappedProgram, sock: Borrowed, end: End) -> None:
+    """Make the socket's close() reset its connection."""
+    if unix_reset.urgent_byte(sock) or sock.getsockopt(SOL_SOCKET, SO_OOBINLINE):
+        return  # an unread byte is there already, or the program would read ours as data
+    if (peer := sock_diag.unix_peer(worker.diag, os.fstat(sock.fileno()).st_ino)) is None:
+        return  # the peer has closed
+    peer_end = worker.ends.get(peer.cookie) or worker.ends.find(peer.cookie, worker.settings.others_ends)
+    if peer_end is None:
+        if not end.server and end.cookie not in program.requested_reset:
+            remember(program.requested_reset, end.cookie)
+            unix_reset.send(sock)
+    elif (fd := SocketFinder(_namespace_of(worker, peer_end.program), peer.inode).copy()) >= 0:
+        copy = view(fd)
+        unix_reset.send(copy)
+        release(copy)
+
+
+def _namespace_of(worker: Worker, number: int) -> int:
+    """Return the network namespace of a program of any worker, or 0 if it is unknown."""
+    if (program := worker.programs.get(number)) is not None:
+        return namespace.of_socket(program.diag.fileno())
+    record = worker.table.program(number)
+    return procfs.network_namespace(record["pid"]) if record else 0
+
+
+def _prefer_tcp(worker: Worker, program: TrappedProgram, end: End) -> None:
+    """Unless the program has chosen a transport, use TCP for its later connects, or for later clients of that port."""
+    if not end.server:
+        if program.options.transport == options.AUTO:
+            program.options = replace(program.options, transport=options.AUTO_TCP)
+        return
+    for listener in worker.listeners.on_port(program, end.local[1]):
+        listener.needs_tcp = True
+        if listener.row.transport == options.AUTO:
+            sigpipe.set_transport(worker, listener, options.AUTO_TCP)
