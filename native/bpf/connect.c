@@ -4,6 +4,8 @@
 enum { STREAM = 1, DNS_PORT = 53, FIRST_EPHEMERAL_PORT = 32768 };
 /* The key for the addresses of 127/8 that no listener is bound to (OTHER_LOOPBACK in kernel/routes.py). */
 #define OTHER_LOOPBACK 0x0000007f
+/* fe80::1, the address on a program's device (OWN_LINK in model/address.py). */
+#define OWN_LINK 0x000080fe, 0, 0, LOOPBACK6
 
 INLINE bool in_range(const struct route *range, __u64 high, __u64 low, __u32 port)
 {
@@ -113,10 +115,6 @@ INLINE int decide(struct end *end, __u32 *real)
         return ENETUNREACH;
     if (!to->word[3] && (v4 || !(to->word[0] | to->word[1] | to->word[2])))
         *to = loopback(v4);
-    if (is_loopback(to))
-        end->local.address = loopback(v4);
-    else
-        end->local.address = v4 ? identity->source4 : identity->source6;
     if (!valid_settings())
         return ECONNREFUSED;
 
@@ -153,6 +151,41 @@ INLINE int decide(struct end *end, __u32 *real)
     return 0;
 }
 
+/* Return whether this address means the program itself. */
+INLINE bool is_own(const struct identity *identity, const struct address *address)
+{
+    return is_loopback(address) || is_same(address, is_v4(address) ? &identity->source4 : &identity->source6) ||
+           is_same(address, &(struct address){{OWN_LINK}});
+}
+
+/* Return whether the server may see the address that the client has bound. Other programs see only its virtual IP. */
+INLINE bool keeps_source(const struct identity *identity, const struct end *end)
+{
+    const struct address *from = &end->local.address, *to = &end->peer.address;
+
+    if (end->bound != BOUND_ADDRESS || is_v4(from) != is_v4(to))
+        return false;
+    if (end->path == REMOTE) /* the TCP option can describe no other pair */
+        return is_v4(to) && is_loopback(from) && is_loopback(to);
+    return is_own(identity, from) && is_own(identity, to);
+}
+
+INLINE void choose_source(const struct identity *identity, struct end *end)
+{
+    const struct address *to = &end->peer.address;
+
+    if (keeps_source(identity, end))
+        return;
+    if (end->bound)
+        end->bound = BOUND_PORT;
+    if (is_loopback(to))
+        end->local.address = loopback(is_v4(to));
+    else if (is_own(identity, to))
+        end->local.address = *to;
+    else
+        end->local.address = is_v4(to) ? identity->source4 : identity->source6;
+}
+
 INLINE int redirect(struct bpf_sock_addr *call, struct address to, __u32 *real)
 {
     if (is_nested(call))
@@ -179,6 +212,7 @@ INLINE int redirect(struct bpf_sock_addr *call, struct address to, __u32 *real)
         count_flow(end, error);
         return refuse(error);
     }
+    choose_source(identity, end);
     if (*real)
         call->user_port = swap16(end->real_port);
     return PASS;

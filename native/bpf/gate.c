@@ -45,7 +45,8 @@ INLINE struct arrival arrival_of(const struct option *option, const struct gate 
 
     arrival.client.port = option->port;
     if (option->form_and_tick & OVER_LOOPBACK) {
-        arrival.client.address = arrival.server.address = loopback(v4);
+        arrival.server.address = loopback(v4);
+        arrival.client.address = v4 ? mapped(option->client) : loopback(false);
     } else if (v4) {
         arrival.client.address = mapped(option->client);
         arrival.server.address = gate->local4;

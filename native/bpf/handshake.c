@@ -80,12 +80,20 @@ INLINE void finish(struct bpf_sock_ops *event, struct end *end, int error)
         count_flow(end, error);
 }
 
+/* Return whether the program gave up a connect before the backend had a fair chance, which is until the first
+ * retransmission. The kernel discards the SYN before it reports an error, but only after close() or shutdown().
+ */
+INLINE bool is_abandoned(struct bpf_sock_ops *event)
+{
+    return event->packets_out && !event->segs_in && !event->total_retrans;
+}
+
 INLINE void on_connect_failed(struct bpf_sock_ops *event, struct end *end)
 {
     if (end->path == REMOTE) {
         struct backend *backend = map_lookup_elem(&backends, &end->backend);
 
-        if (backend)
+        if (backend && !is_abandoned(event))
             backend->down_until = ktime_get_ns() + DOWN_NS;
     } else if (end->path != EGRESS) {
         struct caller caller = caller_of(event, end);

@@ -45,6 +45,8 @@ struct settings {
 };
 
 enum role { FRESH, PREPARING, LISTENER, CLIENT, SERVER };
+/* BOUND_PORT leaves the source address to connect(). Released hooks treat both values alike. */
+enum bound { UNBOUND, BOUND_PORT, BOUND_ADDRESS };
 enum path { NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS };
 
 /* The local storage of a socket. An accepted socket gets a copy of its listener's. */
@@ -155,6 +157,12 @@ INLINE struct address mapped(__u32 address) { return (struct address){{0, 0, MAP
 INLINE bool is_v4(const struct address *address)
 {
     return !(address->word[0] | address->word[1]) && address->word[2] == MAPPED;
+}
+
+INLINE bool is_same(const struct address *a, const struct address *b)
+{
+    return !((a->word[0] ^ b->word[0]) | (a->word[1] ^ b->word[1]) | (a->word[2] ^ b->word[2]) |
+             (a->word[3] ^ b->word[3]));
 }
 
 INLINE bool is_loopback(const struct address *address)

@@ -22,6 +22,8 @@ MAX_ROUTES = 1 << 17
 
 #: The roles of a socket.
 FRESH, PREPARING, LISTENER, CLIENT, SERVER = range(5)
+#: What a socket is bound to. BOUND_PORT leaves the source address to connect().
+UNBOUND, BOUND_PORT, BOUND_ADDRESS = range(3)
 #: The paths that a connection can take.
 NO_PATH, LOCAL, REMOTE, FALLBACK, EGRESS, INGRESS = range(6)
 #: The actions of a route. REFUSE_UNLESS_NEW leaves ephemeral ports, which may be too new for the map, to a worker.
@@ -70,7 +72,7 @@ class SocketState(NamedTuple):
     real_port: int = 0
     role: int = FRESH
     path: int = NO_PATH
-    bound: int = False
+    bound: int = UNBOUND
     v6only: int = False
     reuseport: int = False
     has_timeout: int = False

@@ -12,7 +12,7 @@ from random import Random
 
 from appswitch.kernel import layout
 from appswitch.kernel.layout import MAX_BACKENDS, MAX_RANGES, REFUSE, TO_OUTSIDE, TO_WORKER
-from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, MAPPED, is_any, is_loopback, is_v4, pack
+from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, MAPPED, OWN_LINK, is_any, is_loopback, is_v4, pack
 from appswitch.model.identity import ULA, Identity
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.rules import ALLOW, DENY
@@ -60,6 +60,9 @@ def for_virtual_ip(
     forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]  # an IPv4 virtual IP also has an IPv6 alias
     other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
     entries = {key(form): other_ports for form in forms if claimed}
+    if vip == client.vip and is_v4(vip):
+        forms.append(OWN_LINK)
+        entries[key(OWN_LINK)] = _REFUSED
     for port in {row.port for row in rows}:
         loopbacks: set[bytes] = set()
         if vip == client.vip:
@@ -96,7 +99,8 @@ def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:
 def _fits_option(client: Identity, destination: bytes) -> bool:
     """Return whether the TCP option can describe this connection. It holds an IPv4 client and one loopback bit."""
     assert not is_any(destination)
-    return is_v4(client.vip) and (destination in (LOOPBACK4, LOOPBACK6) or not is_loopback(destination))
+    is_local = is_loopback(destination) or destination == OWN_LINK
+    return is_v4(client.vip) and (destination in (LOOPBACK4, LOOPBACK6) or not is_local)
 
 
 def for_other_addresses(

@@ -42,7 +42,7 @@ from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
-from appswitch.trap.kernel import inbound
+from appswitch.trap.kernel import bound_ports, inbound
 from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
@@ -253,6 +253,8 @@ class WorkerLoop:
         self._recover_ends(program, stored)
         undelivered = handover.take(self._supervisor, stored)
         unix_listeners = inbound.take_stored(stored)
+        if fds := stored.pop(bound_ports.key_of(program.number), None):
+            self._kernel.bound_ports[program.number].resume(*fds)
         self._worker.listeners.recover(program, stored)
         if program.options.generator == KERNEL:
             self._kernel.recover(program, unix_listeners)

@@ -193,6 +193,41 @@ def test_a_silent_backend_fails_once(pair, kernel_on):
         two.namespace.pass_all()
 
 
+@pytest.mark.parametrize("verdict", ["reject with tcp reset", "reject with icmp port-unreachable"])
+def test_a_backend_that_refuses_fails_once(pair, kernel_on, verdict):
+    one, two = pair
+    first, second, client = kernel_on(two, "web", ip="10.9.0.1"), kernel_on(two, "web", ip="10.9.0.1"), kernel_on(one)
+    first("web = listen(80); greet(web, 'a')")
+    second("greet(listen(80), 'b')")
+    one.wait_service("web", count=2)
+    await_transport(one, client, "web", "kernel")
+    two.namespace.drop(f"tcp dport {real_port(two, first, 'web')}", verdict=verdict)
+    try:
+        with slow_link(two.namespace, 0.02):  # an immediate ICMP error counts only when the SYN is repeated
+            assert sorted(client("[outcome('10.9.0.1', 80) for _ in range(6)]")) == ["ECONNREFUSED", *"bbbbb"]
+    finally:
+        two.namespace.pass_all()
+
+
+@pytest.mark.parametrize("generator", ["kernel", "default"])
+def test_an_abandoned_connect_is_no_failure_of_the_backend(pair, kernel_on, udp_on, generator):
+    one, two = pair
+    make = kernel_on if generator == "kernel" else udp_on
+    client, servers = make(one), [make(two, "web", ip="10.9.0.1") for _ in range(2)]
+    for word, server in zip("ab", servers, strict=True):
+        server(f"greet(listen(80), {word!r})")
+    one.wait_service("web", count=2)
+    if generator == "kernel":
+        await_transport(one, client, "web", "kernel")
+    for ending in ("sock.close()", "sock.shutdown(SHUT_RDWR); sock.close()"):
+        two.namespace.drop("tcp flags syn")
+        try:
+            client(f"sock, _ = begin_call('10.9.0.1', 80); {ending}")
+        finally:
+            two.namespace.pass_all()
+        assert sorted(client("[outcome('10.9.0.1', 80) for _ in range(4)]")) == [*"aabb"]
+
+
 @pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
 def test_released_hosts(hosts, kernel_on, udp_on, appswitch_command, public, version):
     old, new = lab = hosts(2)

@@ -10,7 +10,7 @@ from __future__ import annotations
 import errno
 import os
 import time
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import contextmanager
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_REUSEADDR, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
@@ -186,7 +186,9 @@ def _reply(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> 
         remember(program.bound_unanswered, cookie)  # the call was interrupted, and will be restarted
 
 
-def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes) -> None:
+def bind_ephemeral(
+    worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes, taken: Container[int] = ()
+) -> None:
     """Bind to a port that no program serves at this virtual IP. A port that the kernel chose could not be undone."""
     fd = sock.fileno()
     vip, recent = program.identity.vip, worker.pending_binds.recent_ports
@@ -195,7 +197,7 @@ def bind_ephemeral(worker: Worker, program: TrappedProgram, sock: Borrowed, raw:
     is_large_range = last - first >= port_range.MAX_TRIES
     code = errno.EADDRINUSE
     for port in port_range.candidates(first, last):
-        if (is_large_range and (vip, port) in recent) or worker.table.lookup(vip, port)[0]:
+        if (is_large_range and (vip, port) in recent) or port in taken or worker.table.lookup(vip, port)[0]:
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
         if code != errno.EADDRINUSE:

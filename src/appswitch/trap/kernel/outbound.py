@@ -17,7 +17,7 @@ from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
 from appswitch.linux import clock
 from appswitch.linux.acceptor import Acceptor
-from appswitch.model.address import is_v4, unpack
+from appswitch.model.address import is_loopback, is_v4, unpack
 from appswitch.model.flow import FALLBACK, Flow
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
@@ -109,6 +109,8 @@ class _FallbackConnect(DetachedConnect):
         if taken is not None:
             self._delivered(reach, taken[0])
         elif remote_rows:
+            if is_loopback(self.end.local[0]) != is_loopback(reach.destination):  # other hosts refuse such a pair
+                self.end.local = reach.source, self.end.local[1]
             remote.dial(self, reach, port, remote_rows, self._started_at, FALLBACK)
         elif full:
             full_queue.put(worker, full[0], self._near.fileno(), self._note)

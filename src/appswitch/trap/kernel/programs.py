@@ -14,23 +14,24 @@ import socket
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
-from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SO_REUSEPORT, SOL_SOCKET
+from socket import AF_INET, AF_INET6, IPPROTO_TCP, SO_DOMAIN, SOL_SOCKET
 
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks, new_id
-from appswitch.kernel.layout import Gate, SocketState
+from appswitch.kernel.layout import Gate
 from appswitch.linux import other_namespace, procfs, sockaddr
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.model.address import ANY, ANY4
+from appswitch.model.address import ANY, ANY4, is_any
 from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
 from appswitch.trap.calls import HANDLERS, listen
-from appswitch.trap.calls.bind import bind_ephemeral
+from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
+from appswitch.trap.kernel.bound_ports import BoundPorts, new_twin, twin_address
 from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.namespaces import is_in_switch_namespace
@@ -38,6 +39,7 @@ from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 
+_IP_BIND_ADDRESS_NO_PORT = 24
 _OnHost = Callable[[TrappedProgram, Call, Borrowed, Hooks], None]
 
 
@@ -55,6 +57,7 @@ class KernelCalls:
         self._host = procfs.network_namespace(os.getpid())
         self._hooks: dict[int, Hooks] = {}
         self._ports: dict[int, FallbackPort] = {}
+        self.bound_ports: dict[int, BoundPorts] = {}
         #: The listeners by real port.
         self._servers: dict[int, KernelListener] = {}
         self.handlers: dict[int, Handler] = {
@@ -69,6 +72,7 @@ class KernelCalls:
         """Start serving a program. Takes ownership of the descriptors."""
         hooks = self._hooks[program.number] = Hooks(fds)
         self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
+        self.bound_ports[program.number] = BoundPorts(program, hooks, self._supervisor)
         self._worker.compiled_maps.watch()
 
     def recover(self, program: TrappedProgram, unix_listeners: dict[int, int]) -> None:
@@ -93,6 +97,7 @@ class KernelCalls:
                 if server.listener.program == program.number:
                     self._remove(server)
             self._ports.pop(program.number).close()
+            self.bound_ports.pop(program.number).close()
             for fd in hooks.fds:
                 os.close(fd)
 
@@ -139,20 +144,27 @@ class KernelCalls:
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         raw, state = read_address(program, call), hooks.state(sock)
-        if self._waits_for_port(program, call, int.from_bytes(raw[2:4])):
+        wanted_port, bound_ports = int.from_bytes(raw[2:4]), self.bound_ports[program.number]
+        if self._waits_for_port(program, call, wanted_port):
             return
-        with closing(_twin(program, sock, state)) as twin:
-            self._bind_twin(program, twin, raw)
+        with closing(new_twin(program, sock, state)) as twin:
+            if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
+                code = raw_bind(twin.fileno(), raw)  # the kernel checks the address first, and the port last
+                raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)
+            with bound_ports.occupied(wanted_port):
+                self._bind_twin(program, twin, raw)
             address, port = listen.name_of(twin)
-        if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
-            raise Failure(errno.EINVAL)
-        hooks.set_state(sock, state._replace(local=address, local_port=port, bound=True))
+        bound = layout.BOUND_PORT if is_any(address) else layout.BOUND_ADDRESS
+        new_state = state._replace(local=address, local_port=port, bound=bound)
+        if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT):
+            bound_ports.add(call, sock, new_state)
+        hooks.set_state(sock, new_state)
         if not program.reply(call):
             hooks.set_state(sock, state)  # the call was interrupted, and will be restarted
 
     def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
-            bind_ephemeral(self._worker, program, twin, raw)
+            bind_ephemeral(self._worker, program, twin, raw, self.bound_ports[program.number])
         else:
             call_libc("bind", twin.fileno(), raw, len(raw))
 
@@ -176,9 +188,9 @@ class KernelCalls:
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
             raise Failure(errno.EINVAL)
         worker.listeners.check_limit(program)
-        with closing(_twin(program, sock, state)) as twin:
+        with closing(new_twin(program, sock, state)) as twin:
             name = (state.local, state.local_port) if state.bound else (ANY4 if twin.family == AF_INET else ANY, 0)
-            self._bind_twin(program, twin, sockaddr.encode(twin.family, *name))
+            self._bind_twin(program, twin, twin_address(program, twin, *name))
             listen.listen_natively(twin, 1)
             self._open(program, sock, hooks, twin, backlog)
         worker.compiled_maps.reply_when_current(program, call)
@@ -187,7 +199,8 @@ class KernelCalls:
         """Listen at a real port, and publish a Unix listener at which the worker accepts clients without hooks."""
         worker, identity, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
         address, port = listen.name_of(twin)
-        state = hooks.state(sock)._replace(local=address, local_port=port, bound=True, program=program.number)
+        state = hooks.state(sock)._replace(local=address, local_port=port, program=program.number)
+        state = state._replace(bound=state.bound or layout.BOUND_PORT)
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, identity.source4, identity.source6)
         wildcard = "0.0.0.0" if twin.family == AF_INET else "::"
         ports = worker.hosts.node.port_range if identity.named else None  # other hosts reach only named programs
@@ -215,14 +228,3 @@ class KernelCalls:
 def _is_tcp(sock: Borrowed) -> bool:
     family, protocol = (sock.getsockopt(SOL_SOCKET, name) for name in (SO_DOMAIN, SO_PROTOCOL))
     return family in (AF_INET, AF_INET6) and protocol == IPPROTO_TCP
-
-
-def _twin(program: TrappedProgram, sock: Borrowed, state: SocketState) -> _socket.socket:
-    """Return a new socket in the program's private namespace, with the options that affect bind()."""
-    with other_namespace.of_socket(program.diag.fileno()):
-        twin = _socket.socket(sock.getsockopt(SOL_SOCKET, SO_DOMAIN), socket.SOCK_STREAM)
-    twin.setsockopt(SOL_SOCKET, SO_REUSEADDR, sock.getsockopt(SOL_SOCKET, SO_REUSEADDR))
-    twin.setsockopt(SOL_SOCKET, SO_REUSEPORT, state.reuseport)
-    if twin.family == AF_INET6:
-        twin.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, state.v6only)
-    return twin
