@@ -204,6 +204,10 @@ class SpliceQueue(Message, op="splice_queue"):
     queue: Fd
 
 
+class StartRelay(Message, op="start_relay"):
+    """Tells the relay that it has its predecessor's sockets, and all programs that were running at its start."""
+
+
 class StartGateway(Message, op="start_gateway"):
     """Tells the gateway to start, after all of its predecessor's sockets have been sent."""
 

@@ -2,15 +2,18 @@
 
 It works like a NAT. Each conversation (one pair of addresses and ports) gets a connected UDP socket on this host. The
 datagrams come from the relay (the UDP forwarding process) of the program's host. That gets back an ANSWER, or an error:
-DENIED by policy, or NOBODY for an unreachable port.
+DENIED by policy, or NOBODY for an unreachable port. The next gateway process reopens the conversations, at the same
+ports.
 """
 
 from __future__ import annotations
 
 import select
 import socket
+import struct
 import time
 from collections import OrderedDict
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
 
@@ -22,11 +25,14 @@ from appswitch.header.datagram import ANSWER, DENIED, NOBODY, Datagram
 from appswitch.model.address import unpack
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.service import UDP
+from appswitch.relay.journal import Journal, first_datagram, header_fields
+from appswitch.relay.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 
 #: Seconds after which an idle conversation ends (RFC 4787, 4.3), and the limit on conversations: each uses a port.
 IDLE_TIMEOUT, MAX_CONVERSATIONS = 300.0, 16_384
 _READS_PER_EVENT = 64
+_PACKED_KEY = struct.Struct("!8s16sH16sH")
 
 #: The id (epoch) of the program's relay process, the outside address and port, and the program's address and port.
 _Key = tuple[bytes, bytes, int, bytes, int]
@@ -39,51 +45,79 @@ class _Conversation:
     key: _Key
     sock: socket.socket
     reply_path: RemotePeer
+    kept_as: str  # the key under which the supervisor may hold the socket for the next gateway process
     last_used: float = 0.0
+    received: int = 0  # datagrams from outside
 
 
 class EgressDatagrams:
     """Forwards datagrams between other hosts' relays and the outside. `upstreams` are passed to the DNS `Forwarder`."""
 
-    def __init__(self, context: Context, relays: PeerRelays, policy: EgressPolicy, upstreams: list[str] | None) -> None:
-        self._context, self._relays, self._policy = context, relays, policy
+    def __init__(
+        self, context: Context, relays: PeerRelays, kept: KeptSockets, policy: EgressPolicy, upstreams: list[str] | None
+    ) -> None:
+        self._context, self._relays, self._kept, self._policy = context, relays, kept, policy
+        self._journal = Journal("state/gateway-conversations")
         self._forwarder = Forwarder(context.loop, context.counters, upstreams, limit=context.egress.limits.queries)
         #: Ordered by last use, the least recently used first.
         self._conversations: OrderedDict[_Key, _Conversation] = OrderedDict()
         self._idle_timer = 0
 
+    def resume(self) -> None:
+        """Reopen the previous process's conversations that policy still allows."""
+        for packed_key, (fields, address, port, *_) in self._journal.items():
+            self._journal.remove(packed_key)
+            first = first_datagram(fields)
+            if self._is_allowed(first) and (conversation := self._start_conversation(first, address, port)):
+                self._touch(conversation, b"")
+
+    def hand_over(self) -> None:
+        """Close this process's sockets, and leave the conversations to the next gateway process."""
+        self._journal.close()
+        while self._conversations:
+            self._close_socket(self._conversations.popitem()[1])
+
     def on_datagram(self, datagram: Datagram, address: tuple[str, int]) -> None:
         """Forward a datagram from the relay at `address`. The first one of a conversation is checked against policy."""
-        endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port  # those of a reply
-        key, reply_path = (datagram.sender, *endpoints), RemotePeer(address, datagram.sender, ANSWER, 0, *endpoints, ())
+        key, reply_path = _key_and_reply_path(datagram, address)
         if datagram.destination == RESOLVER:  # a DNS query for this gateway's own resolvers
             self._forward_dns_query(datagram, reply_path)
             return
         if (conversation := self._conversations.get(key)) is None:
-            if datagram.party is None or self._policy.denial(datagram.party, datagram.destination, datagram.port, UDP):
+            if not self._is_allowed(datagram):
                 self._relays.send(reply_path, b"", kind=DENIED)
                 return
-            conversation = self._start_conversation(key, reply_path, datagram.party.uid)
-        if conversation is not None:
-            conversation.reply_path = reply_path
-            self._touch(conversation, datagram.payload)
-            try:
-                conversation.sock.send(datagram.payload)
-            except OSError as error:
-                self._on_error(conversation, error)
+            if (conversation := self._start_conversation(datagram, address)) is None:
+                self._relays.send(reply_path, b"", kind=NOBODY)
+                return
+        conversation.reply_path = reply_path
+        self._touch(conversation, datagram.payload)
+        try:
+            conversation.sock.send(datagram.payload)
+        except OSError as error:
+            self._on_error(conversation, error)
 
-    def _start_conversation(self, key: _Key, reply_path: RemotePeer, uid: int | None) -> _Conversation | None:
-        """Open a conversation's socket, evicting the least recently used one at the limit. Return None on failure."""
+    def _is_allowed(self, first: Datagram) -> bool:
+        return first.party is not None and not self._policy.denial(first.party, first.destination, first.port, UDP)
+
+    def _start_conversation(self, first: Datagram, address: tuple[str, int], port: int = 0) -> _Conversation | None:
+        """Open a conversation's socket, at `port` if that is free. Return None on failure.
+
+        At the limit, the least recently used conversation is closed.
+        """
         if len(self._conversations) >= min(MAX_CONVERSATIONS, self._context.egress.limits.connections):
             self._close(next(iter(self._conversations)))
-        host = unpack(reply_path.source)
+        key, reply_path = _key_and_reply_path(first, address)
+        packed_key = _PACKED_KEY.pack(*key)
+        kept_as = f"{PREFIX}egress/{packed_key.hex()}"
         try:
-            with outbound_socket(host, socket.SOCK_DGRAM, uid) as sock:
-                sock.connect((host, reply_path.source_port))
-                conversation = self._conversations[key] = _Conversation(key, sock.dup(), reply_path)
+            inherited = self._kept.take(kept_as)
+            sock = socket.socket(fileno=inherited[0]) if inherited else _connect(first, port)
         except OSError:
-            self._relays.send(reply_path, b"", kind=NOBODY)
             return None
+        sock.setblocking(False)
+        conversation = self._conversations[key] = _Conversation(key, sock, reply_path, kept_as)
+        self._journal.put(packed_key, (header_fields(first), address, sock.getsockname()[1]))
         self._context.loop.watch(conversation.sock.fileno(), select.EPOLLIN, lambda _: self._on_readable(conversation))
         self._context.counters.add("gateway_out")
         self._idle_timer = self._idle_timer or self._context.loop.call_later(IDLE_TIMEOUT, self._close_idle)
@@ -98,6 +132,9 @@ class EgressDatagrams:
                 return
             self._touch(conversation, payload)
             self._relays.send(conversation.reply_path, payload)
+            conversation.received += 1
+            if conversation.received >= STREAM_LENGTH:
+                self._kept.keep(conversation.kept_as, conversation.sock.fileno())
 
     def _touch(self, conversation: _Conversation, payload: bytes) -> None:
         conversation.last_used = time.monotonic()
@@ -111,6 +148,11 @@ class EgressDatagrams:
 
     def _close(self, key: _Key) -> None:
         conversation = self._conversations.pop(key)
+        self._close_socket(conversation)
+        self._journal.remove(_PACKED_KEY.pack(*key))
+        self._kept.forget(conversation.kept_as)
+
+    def _close_socket(self, conversation: _Conversation) -> None:
         self._context.loop.forget(conversation.sock.fileno())
         conversation.sock.close()
 
@@ -130,3 +172,21 @@ class EgressDatagrams:
             return
         deliver = partial(self._relays.send, reply_path)
         self._forwarder.submit(datagram.payload, datagram.sender, over_tcp=True, deliver=deliver)
+
+
+def _key_and_reply_path(datagram: Datagram, address: tuple[str, int]) -> tuple[_Key, RemotePeer]:
+    endpoints = datagram.destination, datagram.port, datagram.source, datagram.source_port  # those of a reply
+    return (datagram.sender, *endpoints), RemotePeer(address, datagram.sender, ANSWER, 0, *endpoints, ())
+
+
+def _connect(first: Datagram, port: int) -> socket.socket:
+    """Return a socket that is connected to the datagram's destination, from `port` if that is free. Raises OSError."""
+    host = unpack(first.destination)
+    with outbound_socket(host, socket.SOCK_DGRAM, first.party.uid if first.party else None) as sock:
+        if port:
+            with suppress(OSError):
+                if sock.family == socket.AF_INET6:  # an IPv4 conversation may have the same port
+                    sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                sock.bind(("", port))
+        sock.connect((host, first.port))
+        return sock.dup()

@@ -31,6 +31,7 @@ from appswitch.model.address import pack
 from appswitch.model.gateway import Gateway
 from appswitch.model.publication import Publication
 from appswitch.peer.tcp import reset
+from appswitch.relay import kept_sockets
 from appswitch.relay.peer_relays import PeerRelays
 from appswitch.table import changes, gateways
 from appswitch.table.gateway_gauges import Gauges
@@ -44,11 +45,12 @@ class GatewayProcess:
     def __init__(self, control: socket.socket, context: Context, virtual_range: str, upstreams: list[str]) -> None:
         self._control, self._context, self._loop = control, context, context.loop
         self._stored = StoredSockets(control)
-        self._relays = PeerRelays(self._loop, context.table, context.counters, self._on_datagram, self._reconcile)
+        self._kept = kept = kept_sockets.KeptSockets(self._loop, control)
+        self._relays = PeerRelays(self._loop, context.table, context.counters, kept, self._on_datagram, self._reconcile)
         self._egress_policy = EgressPolicy(context, virtual_range)
         self._ingress, self._datagrams_in = Ingress(context), IngressDatagrams(context, self._relays)
         self._egress = Egress(context, self._stored, self._egress_policy, self._reconcile)
-        self._datagrams_out = EgressDatagrams(context, self._relays, self._egress_policy, upstreams or None)
+        self._datagrams_out = EgressDatagrams(context, self._relays, kept, self._egress_policy, upstreams or None)
         self._ports = ports.Ports(context, self._stored, self._ingress.admit, self._datagrams_in.serve)
         self._publications = context.table.records.watch(gateways.PUBLICATION)
         self._services = changes.Watcher(context.table.directory, changes.SERVICES)
@@ -85,19 +87,33 @@ class GatewayProcess:
         except EOFError:
             raise SystemExit(0) from None
         match message:
+            case messages.Keep(key, fds) if key.startswith(kept_sockets.PREFIX):
+                self._kept.inherit(key, fds)
             case messages.Keep(key, fds):  # sockets of the previous gateway process
                 self._stored.inherited[key] = fds
             case messages.SetNode(node):
                 self._context.hosts.join(node)
-                if self._context.settings.wanted:  # this host is an ingress or egress gateway
+                if self._started:
                     self._relays.join(self._context.hosts.node)
                 self._stored.send(messages.NodeApplied())
             case messages.StartGateway():
-                self._started = self._context.settings.wanted
+                self._start()
             case messages.SpliceQueue(fd):
                 self._splice_queue = socket.socket(fileno=fd)
                 self._loop.watch(fd, select.EPOLLIN, self._on_splice)
         self._reconcile()
+
+    def _start(self) -> None:
+        """On an ingress or egress gateway, open the ports and reopen the previous process's UDP conversations."""
+        self._started = self._context.settings.wanted
+        if self._started:
+            if self._context.hosts.node.host:
+                self._relays.join(self._context.hosts.node)
+            self._reconcile()
+            self._datagrams_in.resume()
+            if self._context.settings.egress:
+                self._datagrams_out.resume()
+        self._kept.close_unclaimed()
 
     def _on_splice(self, _events: int) -> None:
         """Forward data between two sockets that a worker sent for a program of this host. This counts as egress."""
@@ -195,6 +211,8 @@ class GatewayProcess:
             self._loop.forget(self._splice_queue.fileno())
         self._loop.forget(self._services.fd)
         self._services.close()
+        self._datagrams_in.hand_over()
+        self._datagrams_out.hand_over()
         self._ports.hand_over()
         self._egress.hand_over()
         self._relays.close()

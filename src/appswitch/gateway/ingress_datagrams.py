@@ -2,7 +2,7 @@
 
 The gateway exchanges them with the relay (the UDP forwarding process) on the instance's host; an epoch is the random id
 of one run of a relay, and `row.real` its address. Each client's instance is saved (pinned) in a file, so that it
-survives a gateway restart.
+survives a gateway restart. So is its address, because the instance may be the only one that still sends.
 """
 
 from __future__ import annotations
@@ -31,6 +31,7 @@ from appswitch.model.routing.egress import is_local
 from appswitch.model.service import Service
 from appswitch.model.states import OPEN
 from appswitch.relay.conntrack import free_port
+from appswitch.relay.journal import Journal
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.pins import Pins, digest
 from appswitch.table.codec import host_id
@@ -70,8 +71,26 @@ class IngressDatagrams:
         self._random = Random()
         # Twice the limit, so that the previous gateway process's conversations fit beside this one's.
         self._pins = Pins("state/gateway-pins", 2 * context.settings.connections)
+        self._journal = Journal("state/gateway-clients")
+        #: The published ports by their address, until `resume`.
+        self._ports: dict[tuple[str, int], tuple[socket.socket, Target]] | None = {}
+
+    def resume(self) -> None:
+        """Reopen the previous process's conversations that policy still allows. Call this once the ports are open."""
+        ports, self._ports = self._ports or {}, None
+        for pin, (published, address, *_) in self._journal.items():
+            self._journal.remove(pin)
+            if published in ports:
+                sock, target = ports[published]
+                self._start_conversation(sock, address, target, None)
+
+    def hand_over(self) -> None:
+        """Leave the saved conversations to the next gateway process."""
+        self._journal.close()
 
     def serve(self, sock: socket.socket, target: Target) -> None:
+        if self._ports is not None:
+            self._ports[sock.getsockname()[:2]] = sock, target
         self._context.loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, sock, target))
 
     def _on_readable(self, sock: socket.socket, target: Target, _events: int) -> None:
@@ -122,7 +141,9 @@ class IngressDatagrams:
         rows = [row for row in instances if _instance_id(row) == instance and self._may_stay(client, row, instances)]
         return rows and list(self._context.outcomes.admit_outsider(client, rows, self._context.rule_prefix))
 
-    def _start_conversation(self, sock: socket.socket, address: Any, target: Target, payload: bytes) -> _Conversation:
+    def _start_conversation(
+        self, sock: socket.socket, address: Any, target: Target, payload: bytes | None
+    ) -> _Conversation:
         """Start a conversation with a new client, and choose its instance. A refused client gets one without rows."""
         context, client = self._context, pack(address[0])
         if len(self._by_client) >= context.settings.connections:
@@ -137,7 +158,7 @@ class IngressDatagrams:
                 instance, visible_port = _PIN.unpack(pinned)
                 rows = self._pinned_instance(client, target, instance)
             rows = rows or [row for row in target.order(client) if context.hosts.reaches(row)]
-        first_payload = payload if len(rows) > 1 and len(payload) <= _MAX_SAVED_PAYLOAD else None
+        first_payload = payload if len(rows) > 1 and len(payload or b"") <= _MAX_SAVED_PAYLOAD else None
         conversation = _Conversation(sock, address, rows, [], time.monotonic(), first_payload, pin, visible_port)
         self._by_client[sock, address] = conversation
         self._route(conversation)
@@ -149,6 +170,7 @@ class IngressDatagrams:
         if conversation.peer is not None:
             del self._by_reply_key[_reply_key(conversation.peer)]
             self._pins.remove(conversation.pin)
+            self._journal.remove(conversation.pin)
         conversation.peer = None
         if not conversation.rows:
             return
@@ -171,6 +193,8 @@ class IngressDatagrams:
             peer.party = None if self._context.table.policy.access().groups_only(row.host) else outsider(client)
             self._by_reply_key[_reply_key(peer)] = conversation
             self._pins.hold(conversation.pin, _PIN.pack(_instance_id(row), visible_port))
+            with suppress(OSError):  # its published port has been closed
+                self._journal.put(conversation.pin, (conversation.sock.getsockname()[:2], conversation.address))
 
     def _send(self, conversation: _Conversation, payload: bytes) -> None:
         if conversation.peer is not None:

@@ -16,7 +16,8 @@ payload and adds one byte: DATA (with the receiver in `instance`), NOBODY or DEN
 too long is sent in two parts, with FIRST or REST set in the kind (parts.py).
 
 Replays are detected without clocks. A relay chooses a random incarnation at its start, publishes it in its host's rows,
-and remembers the counters that it has seen since (window.py).
+and remembers the counters that it has seen since (window.py). Its successor may take over both, but never only the
+incarnation.
 """
 
 from __future__ import annotations
@@ -68,15 +69,18 @@ class Datagram(NamedTuple):
 
 
 class DatagramCounters:
-    """One relay's incarnation, and its counter for each receiver. `random(n)` must return n random bytes."""
+    """One relay's incarnation, and its counter for each receiver. `random(n)` must return n random bytes.
 
-    def __init__(self, random: Callable[[int], bytes]) -> None:
-        self.incarnation = random(INCARNATION_SIZE)
+    A process that continues an incarnation must give a `start` that is above all counters of its predecessors.
+    """
+
+    def __init__(self, random: Callable[[int], bytes], start: int = 0) -> None:
+        self.incarnation, self._start = random(INCARNATION_SIZE), start
         self._counters: dict[bytes, int] = {}
 
     def next(self, to: bytes) -> int:
         """Return the counter for the next datagram to the relay incarnation `to`."""
-        count = self._counters[to] = self._counters.get(to, 0) + 1
+        count = self._counters[to] = self._counters.get(to, self._start) + 1
         return count
 
 

@@ -50,6 +50,7 @@ class UdpFlow:
     parties: FlowParties | None = None  # kept so that a later policy can be applied, if this host knows both
     at_engine_address: bool = False  # it goes to an address that a container engine assigned, not to a virtual IP
     pin: bytes = b""  # the key under which its choice of a server is saved (`affinity.py`)
+    saved_as: bytes = b""  # the key under which it is saved for the next relay process (`resumption.py`)
     checked_version: int = 0  # the service table's version when its route was last confirmed
     offload_countdown: int = 0  # datagrams until the kernel may take over (`offload/`); 0 means never
 
@@ -88,6 +89,8 @@ class FlowTable:
         self._any_port_hops: defaultdict[Owner, dict[Key, list[Hop]]] = defaultdict(dict)
         self._started_by: defaultdict[Owner, dict[UdpFlow, None]] = defaultdict(dict)
         self._count = 0
+        #: While conversations are reopened after a restart: the source port that each one's receiver saw before.
+        self.previous_ports: dict[tuple[Owner, Key], int] = {}
 
     def __len__(self) -> int:
         return self._count
@@ -102,6 +105,10 @@ class FlowTable:
     def flows_of(self, owner: Owner) -> set[UdpFlow]:
         """Return the flows in which the owner has a hop."""
         return {hop.flow for hop in self._hops[owner].values()}
+
+    def preferred_port(self, program: int, key: Key, default: int) -> int:
+        """Return the source port that the receiver of a new conversation should see: the same as before a restart."""
+        return self.previous_ports.get((program, key)) or default
 
     def find(self, owner: Owner, key: Key, now: float) -> Hop | None:
         """Return the hop for a datagram and mark its flow as used. Return None if there is none, or it has expired."""

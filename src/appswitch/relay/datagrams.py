@@ -12,11 +12,11 @@ from __future__ import annotations
 
 import errno
 import random
-import struct
 import time
 from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import replace
+from typing import Any
 
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, TELL, Datagram
@@ -38,10 +38,12 @@ from appswitch.relay import packets, policy_changes
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.bound_ports import BoundPorts
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, Key, Owner, UdpFlow
-from appswitch.relay.egress_conversations import EgressConversations
+from appswitch.relay.egress_conversations import EgressConversations, OutsidePeer
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePeer, EnginePorts
 from appswitch.relay.fast_path import FastPath
+from appswitch.relay.journal import first_datagram
+from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.neighbours import Neighbours
@@ -53,6 +55,7 @@ from appswitch.relay.readdress import parse_icmp_error, rewrite
 from appswitch.relay.receiver_queries import TCP_QUERY_SIZE, ListenerQueries, ReceiverQueries, ReceiverQuery
 from appswitch.relay.recording import ConversationRecorder
 from appswitch.relay.remote_conversations import DENIAL_TTL, MAX_CANDIDATES, RemoteConversations
+from appswitch.relay.resumption import BY_ENGINE, BY_PROGRAM, BY_REMOTE, SavedFlows
 from appswitch.relay.sandbox_conversations import SandboxConversations
 from appswitch.table import gateways, records, sandboxes
 from appswitch.table.outcomes import Outcomes
@@ -67,8 +70,10 @@ _MAX_ROUND_ROBINS = 65536  # ports of services whose round-robin position is rem
 class UdpRouter:
     """The relay's UDP side: owns the flow table and all that uses it."""
 
-    def __init__(self, loop: EventLoop, table: Table, stats: Stats, virtual_range: str, run_dir: str) -> None:
-        self._loop, self._table, self._stats = loop, table, stats
+    def __init__(
+        self, loop: EventLoop, table: Table, stats: Stats, kept: KeptSockets, virtual_range: str, run_dir: str
+    ) -> None:
+        self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._programs: dict[Owner, RelayProgram] = {}
         self._by_vip: dict[bytes, list[RelayProgram]] = {}
         #: By program id. A program whose datagrams are not forwarded has none.
@@ -87,21 +92,27 @@ class UdpRouter:
         self._recorder = ConversationRecorder(table, outcomes)
         self.offload = Offload(loop, stats)
         self.affinity = Affinity(run_dir)
+        self.saved = saved = SavedFlows(loop, run_dir)
         self._flows = flows = FlowTable(
             lambda to: self._egress.on_hop_removed(to),
             last_seen=self.offload.last_seen,
             on_drop=self._on_flow_dropped,
             is_open=self._is_open,
         )
-        self._egress = EgressConversations(loop, flows, stats, self._is_open)
-        self._relays = relays = PeerRelays(loop, table, stats, self._on_remote_datagram, self._publish_endpoint)
+        self._egress = EgressConversations(loop, flows, stats, kept, self._is_open)
+        self._relays = relays = PeerRelays(loop, table, stats, kept, self._on_remote_datagram, self._publish_endpoint)
         self.gateways = DatagramGateways(table, relays)
         self._routes = routes = Routes(table, virtual_range, self.gateways.all)
         self.neighbours = Neighbours(table, routes, outcomes)
-        self._listener_queries = ListenerQueries(relays, table, stats)
-        self._receiver_queries = ReceiverQueries(loop, relays, table, stats, self._on_receiver, self._on_no_receiver)
+        last_query = time.monotonic_ns()  # above the previous process's, whose answers may still arrive
+        self._listener_queries = ListenerQueries(relays, table, stats, last_query)
+        self._receiver_queries = ReceiverQueries(
+            loop, relays, table, stats, self._on_receiver, self._on_no_receiver, last_query
+        )
         self._loopback = loopback = Loopback(loop, run_dir)
-        self._engine_ports = EnginePorts(loop, table, outcomes, flows, routes.virtual, self._egress.release)
+        self._engine_ports = EnginePorts(
+            loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
+        )
         self._bound_ports = BoundPorts(
             loop, table, run_dir, relays, loopback, flows, self._listener_queries.ask, self._engine_ports.reconcile
         )
@@ -110,7 +121,7 @@ class UdpRouter:
             table, flows, self._local, loopback, routes, outcomes, self._recorder, self._leave_or_refuse
         )
         self._remote = RemoteConversations(
-            flows, relays, table, stats, outcomes, self._programs, self._programs_at, self._random, self.affinity
+            flows, relays, table, stats, outcomes, self._programs, self._programs_at, self._random, self.affinity, saved
         )
 
     def _watch(self, kind: str, on_change: Callable[[], None]) -> None:
@@ -130,6 +141,7 @@ class UdpRouter:
     def _on_flow_dropped(self, flow: UdpFlow) -> None:
         self.offload.forget(flow)
         self.affinity.forget(flow)
+        self.saved.forget(flow)
 
     def _on_remote_datagram(self, received: Datagram, address: tuple[str, int]) -> None:
         if received.kind == ANSWER and received.source == RESOLVER:
@@ -217,6 +229,37 @@ class UdpRouter:
         self._relays.close()
         self.offload.close()
 
+    # ---- Conversations of the previous relay process ----
+
+    def resume(self) -> None:
+        """Reopen the previous process's conversations. Call this once, when its programs are attached."""
+        self.saved.resume(self._flows, self._reopen, self._kept.close_unclaimed)
+
+    def _reopen(self, origin: bytes, program_id: int, details: Any) -> None:
+        if (program := self._programs.get(program_id)) is None:
+            return
+        if origin == BY_REMOTE:
+            self._remote.resume(first_datagram(details[0]), details[1], time.monotonic())
+        elif origin == BY_ENGINE:
+            self._engine_ports.resume(program, *details[:3])
+        elif origin == BY_PROGRAM and (packet := packets.datagram_packet(sent := FourTuple.of_key(details))):
+            key = sent.key()
+            if key not in self._flows.hops(program.id) and self._is_open(program.id, key):
+                self._begin(program, replace(packet, is_resumed=True), key, time.monotonic())
+
+    def _save(self, program: RelayProgram, key: bytes, hop: Hop) -> None:
+        """Save a conversation for the next relay process, if this program has begun it and was not denied."""
+        to = hop.to
+        if hop.flow.owner != program.id or hop.flow.saved_as or isinstance(to, Reason):
+            return
+        if isinstance(to, OutsidePeer):
+            port = to.egress_socket.host_port
+        elif isinstance(to, RemotePeer):
+            port = to.source_port
+        else:
+            port = hop.rewrite.source_port if hop.rewrite else 0
+        self.saved.save(hop.flow, BY_PROGRAM, program.id, key, port, key)
+
     # ---- Packets from programs ----
 
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
@@ -233,7 +276,7 @@ class UdpRouter:
             hop = None
         is_new = hop is None
         if hop is None:
-            hop = self._route(program, packet, key, now)
+            hop = self._begin(program, packet, key, now)
         if hop is not None:
             reassembler = packets.Reassembler()
             if packet.is_fragment:
@@ -294,12 +337,14 @@ class UdpRouter:
     def _is_open(self, owner: Owner, key: Key) -> bool:
         """Return whether the program still has a socket that could have sent datagrams with this key."""
         program = self._programs.get(owner)
-        address_size = (len(key) - 4) // 2
-        port, peer_port = struct.unpack_from("!HH", key, 2 * address_size)
-        address, peer_address = key[:address_size], key[address_size:-4]
-        return program is None or program.has_socket_for(peer_address, peer_port, address, port)
+        return program is None or program.has_socket_for(*FourTuple.of_key(key).reversed())
 
     # ---- Routing new conversations ----
+
+    def _begin(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+        if (hop := self._route(program, packet, key, now)) is not None:
+            self._save(program, key, hop)
+        return hop
 
     def _route(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
         """Route a new conversation. Return None if the datagram was refused, or waits for another host's answer."""
@@ -390,7 +435,7 @@ class UdpRouter:
             if self.affinity.is_pinned_to(client, client_key, server) and client_key not in self._flows.hops(client.id):
                 request = packets.datagram_packet(sent.reversed())
                 if request is not None:
-                    self._route(client, request, client_key, now)
+                    self._begin(client, request, client_key, now)
                     return self._flows.find(server.id, sent.key(), now)
         return None
 
@@ -462,6 +507,7 @@ class UdpRouter:
             self._recorder.found_remotely(program, first, host, instance)
             hop = self._remote.open_flow(program, first.four_tuple, peer, now)
             self.affinity.pin(hop.flow, program, key, host, instance)
+            self._save(program, key, hop)
         for packet in query.packets:
             self._send(program, packet, hop, packets.Reassembler(), now)
 

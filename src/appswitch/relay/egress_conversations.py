@@ -16,6 +16,7 @@ from appswitch.linux.event_loop import EventLoop
 from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowTable, Hop, Key, Owner, UdpFlow
 from appswitch.relay.egress_sockets import Address, EgressSocket, EgressSockets
+from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import RelayProgram
 
@@ -36,16 +37,19 @@ class EgressConversations:
     whether a program still has the sending socket.
     """
 
-    def __init__(self, loop: EventLoop, flows: FlowTable, stats: Stats, is_open: Callable[[Owner, Key], bool]) -> None:
+    def __init__(
+        self, loop: EventLoop, flows: FlowTable, stats: Stats, kept: KeptSockets, is_open: Callable[[Owner, Key], bool]
+    ) -> None:
         self._flows, self._stats, self._is_open = flows, stats, is_open
-        self._egress_sockets = EgressSockets(loop, self._on_receive, self._has_socket, self._drop_flows)
+        self._egress_sockets = EgressSockets(loop, kept, self._on_receive, self._has_socket, self._drop_flows)
 
     def begin(self, program: RelayProgram, packet: Packet, now: float) -> Hop | None:
         """Start a conversation. On failure, send the program an ICMP error and return None."""
         sent = packet.four_tuple
         flow = self._flows.create(program.id, now)  # first, because an eviction may close a socket
+        host_port = self._flows.preferred_port(program.id, sent.key(), 0)
         try:
-            egress_socket = self._egress_sockets.get(program, sent.source, sent.source_port)
+            egress_socket = self._egress_sockets.get(program, sent.source, sent.source_port, host_port)
         except OSError as error:
             self._flows.drop(flow)
             self._stats.add("refused")
@@ -88,6 +92,7 @@ class EgressConversations:
         if reply is not None:
             self._stats.add("datagrams")
             egress_socket.program.write(reply, packets.deferred_checksum(reply))
+            self._egress_sockets.on_delivered(egress_socket)
 
     def _report_error(self, program: RelayProgram, hop: Hop, code: int) -> None:
         assert hop.rewrite is not None
@@ -116,7 +121,7 @@ class EgressConversations:
     def release(self, sandbox_id: int, port: int) -> None:
         """Close the sockets that use this port in the namespace that an engine made for a container (its sandbox)."""
         for each in self._egress_sockets.all():
-            if sandbox_id and each.program.sandbox_id == sandbox_id and each.sock.getsockname()[1] == port:
+            if sandbox_id and each.program.sandbox_id == sandbox_id and each.host_port == port:
                 self._drop_flows(each)
 
     def close(self) -> None:

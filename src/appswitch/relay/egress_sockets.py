@@ -23,6 +23,7 @@ from typing import Any
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.sockopt import IP_RECVERR, IPV6_RECVERR
 from appswitch.linux.timers import Timer
+from appswitch.relay.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
 from appswitch.relay.program import RelayProgram
 
 #: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
@@ -49,9 +50,13 @@ class EgressSocket:
     source: bytes
     port: int
     last_used: float
+    #: The port of `sock`, and the key under which the supervisor may hold it for the next relay process.
+    host_port: int
+    key: str
     #: The caller's data for each outside host and port.
     peers: defaultdict[str, dict[int, Any]] = field(default_factory=lambda: defaultdict(dict))
     tos: int = 0
+    received: int = 0  # datagrams from its peers
 
 
 @dataclass(eq=False)
@@ -63,6 +68,7 @@ class EgressSockets:
     """
 
     _loop: EventLoop
+    _kept: KeptSockets
     _on_receive: Callable[[EgressSocket, Address, bytes | None, int], None]
     _is_open: Callable[[EgressSocket], bool]
     _on_expire: Callable[[EgressSocket], None]
@@ -70,28 +76,52 @@ class EgressSockets:
     _open: dict[EgressSocket, Timer] = field(default_factory=dict)
     _by_program: dict[int, dict[tuple[bytes, int], EgressSocket]] = field(default_factory=lambda: defaultdict(dict))
 
-    def get(self, program: RelayProgram, source: bytes, port: int) -> EgressSocket:
+    def get(self, program: RelayProgram, source: bytes, port: int, host_port: int = 0) -> EgressSocket:
         """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.
 
-        The socket is owned by the program's user, so that the host's firewall rules for that user apply.
+        The socket is owned by the program's user, so that the host's firewall rules for that user apply. A new one
+        gets `host_port` if that is free.
         """
         sockets = self._by_program[program.id]
         if (source, port) in sockets:
             return sockets[source, port]
         if len(sockets) >= MAX_PER_PROGRAM:
             self._evict(program.id)
-        assert program.identity is not None
-        with program.outer_network():
-            sock = _new_socket(len(source) == 4, program.identity.uid)
-        if program.sandbox_id:  # a container
-            with suppress(OSError):  # peers see the container's own port, unless the engine's namespace uses it
-                sock.bind(("", port))
-        egress = EgressSocket(sock, program, source, port, time.monotonic())
+        key = f"{PREFIX}egress/{program.id}/{source.hex()}/{port}"
+        if inherited := self._kept.take(key):
+            sock = socket.socket(fileno=inherited[0])
+            sock.setblocking(False)
+        else:  # peers see a container's own port, unless the engine's namespace uses it
+            sock = self._open_socket(program, len(source) == 4, host_port or (port if program.sandbox_id else 0))
+        egress = EgressSocket(sock, program, source, port, time.monotonic(), sock.getsockname()[1], key)
+        if inherited:
+            egress.tos = -1  # unknown
         self._by_program[program.id][source, port] = egress
         self._open[egress] = Timer(self._loop, partial(self._check_idle, egress))
         self._open[egress].start(IDLE_TIMEOUT)
         self._loop.watch(sock.fileno(), select.EPOLLIN, lambda events: self._on_events(egress, events))
         return egress
+
+    def _open_socket(self, program: RelayProgram, v4: bool, port: int) -> socket.socket:
+        """Return a new socket at this port, or else at any. Raises OSError."""
+        assert program.identity is not None
+        with program.outer_network():
+            sock = _new_socket(v4, program.identity.uid)
+        try:
+            try:
+                self._kept.bind(sock, port, program.sandbox_id)
+            except OSError:
+                sock.bind(("", 0))
+        except OSError:
+            sock.close()
+            raise
+        return sock
+
+    def on_delivered(self, egress: EgressSocket) -> None:
+        """Count a datagram from a peer. A socket that receives a stream stays open while the relay restarts."""
+        egress.received += 1
+        if egress.received >= STREAM_LENGTH:
+            self._kept.keep(egress.key, egress.sock.fileno())
 
     def _evict(self, owner: int) -> None:
         """Close an eighth of a program's sockets: first those that it has closed, then the least recently used."""
@@ -159,7 +189,7 @@ class EgressSockets:
                 del self._by_program[egress.program.id]
             with suppress(OSError, ValueError):
                 self._loop.forget(egress.sock.fileno())
-            egress.sock.close()
+            self._kept.close(egress.key, egress.sock, egress.program.sandbox_id)
 
     def all(self) -> list[EgressSocket]:
         return list(self._open)

@@ -24,8 +24,10 @@ from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import UDP
 from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, UdpFlow
+from appswitch.relay.kept_sockets import PREFIX, KeptSockets
 from appswitch.relay.packets import FourTuple
 from appswitch.relay.program import RelayProgram
+from appswitch.relay.resumption import BY_ENGINE, SavedFlows
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
@@ -63,6 +65,8 @@ class EnginePorts:
     _outcomes: Outcomes
     _flows: FlowTable
     _virtual_range: Virtual
+    _kept: KeptSockets
+    _saved: SavedFlows
     _release_port: Callable[[int, int], None]  # closes the relay's other sockets at a sandbox id and port
     _sockets: dict[RelayProgram, dict[int, socket.socket]] = field(default_factory=dict)
 
@@ -75,18 +79,42 @@ class EnginePorts:
         sockets = self._sockets.pop(program, {})
         for port in sockets.keys() - wanted:
             self._loop.forget(sockets[port].fileno())
-            sockets.pop(port).close()
+            self._kept.close(_key(program, port), sockets.pop(port), program.sandbox_id)
             self._flows.port_closed(program.id, port)
         for port in wanted - sockets.keys():
             self._release_port(program.sandbox_id, port)
             try:
-                sock = sockets[port] = _bind_in_sandbox(program, port)
+                sock = sockets[port] = self._open(program, port)
             except OSError as error:
                 log.error("UDP port %d of %s is not open at its engine's address: %s", port, program.name, error)
             else:
                 self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_readable, program, sock, port))
         if sockets:
             self._sockets[program] = sockets
+
+    def _open(self, program: RelayProgram, port: int) -> socket.socket:
+        """Return the previous relay process's socket at this port of the sandbox, or bind one. Raises OSError."""
+        if inherited := self._kept.take(_key(program, port)):
+            sock = socket.socket(fileno=inherited[0])
+            sock.setblocking(False)
+            return sock
+        with program.outer_network():
+            sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        try:
+            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            self._kept.bind(sock, port, program.sandbox_id)
+        except OSError:
+            sock.close()
+            raise
+        self._kept.keep(_key(program, port), sock.fileno())
+        return sock
+
+    def resume(self, program: RelayProgram, port: int, address: tuple[str, int], engine_address: bytes) -> None:
+        """Reopen the conversation of a client at `address` after a restart, if policy still allows it."""
+        sock, client = self._sockets.get(program, {}).get(port), socket.inet_aton(address[0])
+        if sock is not None and (local_address := program.receiving_address(client, address[1], engine_address, port)):
+            peer = EnginePeer(sock, address, engine_address, local_address)
+            self._admit(program, peer, port, client + struct.pack("!HH", port, address[1]), time.monotonic())
 
     def begin(self, program: RelayProgram, sent: FourTuple, now: float) -> Hop | None:
         """Start a conversation that the program sends from one of these ports. Return None for any other port."""
@@ -160,16 +188,10 @@ class EnginePorts:
         flow = self._flows.create(("outside", program.id), now)
         flow.parties, flow.at_engine_address = FlowParties(sandbox or party, program, port), True
         self._add_hops(flow, program, peer, key_tail, {peer.engine_address, *program.reply_sources(peer.local_address)})
+        details = port, peer.address, peer.engine_address
+        self._saved.save(flow, BY_ENGINE, program.id, peer.engine_address + key_tail, 0, details)
         return True
 
 
-def _bind_in_sandbox(program: RelayProgram, port: int) -> socket.socket:
-    with program.outer_network():
-        sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
-    try:
-        sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-        sock.bind(("0.0.0.0", port))
-    except OSError:
-        sock.close()
-        raise
-    return sock
+def _key(program: RelayProgram, port: int) -> str:
+    return f"{PREFIX}engine/{program.id}/{port}"

@@ -45,7 +45,8 @@ class LocalConversations:
             replies = (FourTuple(address, sent.port, source, port) for address in (destination, *other_sources))
             return any(self._is_in_use(server, reply, client, sent) for reply in replies)
 
-        delivered = FourTuple(source, free_port(sent.source_port, is_taken, self._random), destination, sent.port)
+        preferred = self._flows.preferred_port(client.id, sent.key(), sent.source_port)
+        delivered = FourTuple(source, free_port(preferred, is_taken, self._random), destination, sent.port)
         hop = self._add_hop(flow, client, sent, server, delivered)
         self._add_hop(flow, server, delivered.reversed(), client, sent.reversed(), any_port=True)
         for address in other_sources:

@@ -34,6 +34,13 @@ class FourTuple(NamedTuple):
     destination: bytes
     port: int
 
+    @classmethod
+    def of_key(cls, key: bytes) -> FourTuple:
+        """Return the four-tuple whose `key` this is."""
+        size = (len(key) - 4) // 2
+        source_port, port = struct.unpack_from("!HH", key, 2 * size)
+        return cls(key[:size], source_port, key[size:-4], port)
+
     def reversed(self) -> FourTuple:
         """Return the four-tuple of a reply."""
         return FourTuple(self.destination, self.port, self.source, self.source_port)
@@ -48,7 +55,8 @@ class Packet:
     """A parsed IP packet. Addresses are packed (4 or 16 bytes), and `raw` is cut to the length in the IP header.
 
     The transport header starts at `l4_offset`. `is_first` is false only for later fragments, which lack that header.
-    `offload` says whether a UDP packet has a deferred checksum, or is a batch of several datagrams.
+    `offload` says whether a UDP packet has a deferred checksum, or is a batch of several datagrams. One that
+    `is_resumed` was not sent by a program: it reopens a conversation after a restart, and has no payloads.
     """
 
     raw: bytes
@@ -59,6 +67,7 @@ class Packet:
     is_fragment: bool
     is_first: bool
     offload: Unfinished = FINISHED
+    is_resumed: bool = False
 
     @property
     def transport(self) -> bytes:
@@ -79,7 +88,7 @@ class Packet:
     def payloads(self) -> list[bytes]:
         """The payload of each datagram: one, several for a batch, or none if there is no complete datagram."""
         datagram, segment = self.datagram, self.offload.segment
-        if datagram is None:
+        if datagram is None or self.is_resumed:
             return []
         if not segment:
             return [datagram.payload]

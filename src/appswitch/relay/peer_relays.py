@@ -1,7 +1,8 @@
 """The UDP socket through which this process exchanges authenticated datagrams with the relays of other hosts.
 
 The relay and the gateway each have one. A process has a random epoch (or incarnation), which others put into each
-datagram for it, so that datagrams from before its restart cannot be replayed. `header.datagram` defines the format.
+datagram for it, so that datagrams for an earlier epoch cannot be replayed. `header.datagram` defines the format. The
+supervisor holds the socket, the epoch and the replay windows for the next process, so other hosts notice no restart.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ import logging
 import os
 import select
 import socket
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,12 +31,15 @@ from appswitch.model.identity import Tags
 from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party
 from appswitch.model.service import PeerEndpoint
+from appswitch.peer.listening import PersistentWindows
 from appswitch.peer.source_check import check_source
+from appswitch.relay.kept_sockets import PREFIX, KeptSockets
 from appswitch.table.store import Table
 
 #: How many datagrams are read before the event loop serves this host's programs again.
 _READS_PER_EVENT = 64
 _RECEIVE_BUFFER = 4 << 20
+_KEY = f"{PREFIX}peers"
 
 log = logging.getLogger("appswitch.relay")
 
@@ -85,10 +90,11 @@ class PeerRelays:
         loop: EventLoop,
         table: Table,
         stats: Stats,
+        kept: KeptSockets,
         on_datagram: Callable[[Datagram, tuple[str, int]], None],
         on_new_epoch: Callable[[], None],
     ) -> None:
-        self._loop, self._table, self._stats = loop, table, stats
+        self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._on_datagram, self._on_new_epoch = on_datagram, on_new_epoch
         self._node = LocalNode()  # this host's addresses and keys in the cluster
         self._ring: KeyRing | None = None
@@ -119,17 +125,50 @@ class PeerRelays:
         old, self._node = self._node, node
         moved = node.bind != old.bind or node.port_range != old.port_range or bool(node.host) != bool(old.host)
         self._ring = KeyRing(node.keys) if node.host and node.keys else None
-        if not self._sender.incarnation.startswith(tunnel.host_bytes(node.address)):
-            self._new_epoch()
-        if moved or (self._socket is None and node.address):
+        if self._ring is not None and (inherited := self._kept.take(_KEY)) and self._take_over(*inherited):
+            return
+        must_open = moved or (self._socket is None and bool(node.address))
+        if must_open:
             self.close()
+            self._kept.forget(_KEY)
             if self._ring is not None and node.local:
                 self._open()
+        is_unkept = self._socket is not None and not isinstance(self._windows, PersistentWindows)
+        if is_unkept or not self._sender.incarnation.startswith(tunnel.host_bytes(node.address)):
+            self._new_epoch()
+        elif must_open:
+            self._keep()
+
+    def _take_over(self, socket_fd: int, windows_fd: int) -> bool:
+        """Continue the previous process's epoch on its socket, unless this host's address or ports have changed."""
+        sock, windows, node = socket.socket(fileno=socket_fd), PersistentWindows(windows_fd), self._node
+        host, port = sock.getsockname()[:2]
+        low, high = node.port_range or (port, port)
+        is_same_address = host.partition("%")[0] == node.local.partition("%")[0] and low <= port <= high
+        if not is_same_address or not windows.epoch.startswith(tunnel.host_bytes(node.address)):
+            sock.close()
+            windows.close_fd()
+            return False
+        # No process sends a datagram each nanosecond, so the clock is ahead of all earlier counters.
+        self._sender, self._windows = DatagramCounters(lambda _: windows.epoch, time.monotonic_ns()), windows
+        sock.setblocking(False)
+        self._watch(sock)
+        return True
 
     def _new_epoch(self) -> None:
         """Start a new epoch with empty replay windows. In a WireGuard cluster it begins with bytes of our address."""
         prefix = tunnel.host_bytes(self._node.address)
+        if isinstance(self._windows, PersistentWindows):
+            self._windows.close_fd()
         self._sender, self._windows = DatagramCounters(lambda size: prefix + os.urandom(size - len(prefix))), Windows()
+        with suppress(OSError):  # the next process then starts its own epoch
+            self._windows = PersistentWindows.create(self._sender.incarnation)
+        self._keep()
+
+    def _keep(self) -> None:
+        self._kept.forget(_KEY)
+        if self._socket is not None and isinstance(self._windows, PersistentWindows):
+            self._kept.keep(_KEY, self._socket.fileno(), self._windows.fd)
 
     def _open(self) -> None:
         local_address = self._node.local
@@ -150,6 +189,9 @@ class PeerRelays:
             sock.setsockopt(socket.IPPROTO_IP, IP_MTU_DISCOVER, PMTUDISC_DONT)
         else:
             sock.setsockopt(socket.IPPROTO_IPV6, IPV6_MTU_DISCOVER, PMTUDISC_DONT)
+        self._watch(sock)
+
+    def _watch(self, sock: socket.socket) -> None:
         self._socket = sock
         self._loop.watch(sock.fileno(), select.EPOLLIN, self._on_readable)
 

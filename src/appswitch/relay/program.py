@@ -125,7 +125,7 @@ class RelayProgram:
 
     def refuse(self, packet: Packet, reason: Reason) -> None:
         """Send the program an ICMP error about one of its packets."""
-        if (error := packets.unreachable(packet, reason)) is not None:
+        if not packet.is_resumed and (error := packets.unreachable(packet, reason)) is not None:
             self.write(error)
 
     def refuse_earlier(self, sent: FourTuple, reason: Reason, payload: bytes = b"") -> None:

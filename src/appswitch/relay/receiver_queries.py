@@ -97,7 +97,8 @@ class ReceiverQueries:
         """Ask the hosts with `vip`, or just `only_epoch`. Return False if there are none, or too many queries."""
         identity = program.identity
         assert identity is not None
-        if self._relays.endpoint is None or len(self._by_program.get(program.id, ())) >= _MAX_PENDING:
+        is_at_limit = len(self._by_program.get(program.id, ())) >= _MAX_PENDING and not packet.is_resumed
+        if self._relays.endpoint is None or is_at_limit:
             return False
         pending, _ = relays_for(self._table, vip)
         if only_epoch:
@@ -167,9 +168,9 @@ class _ListenerQuery:
 class ListenerQueries:
     """Sends the queries about TCP, for the workers (the processes that handle the connect() calls of programs)."""
 
-    def __init__(self, relays: PeerRelays, table: Table, stats: Stats) -> None:
+    def __init__(self, relays: PeerRelays, table: Table, stats: Stats, last_number: int = 0) -> None:
         self._relays, self._table, self._stats = relays, table, stats
-        self._last_number = 0
+        self._last_number = last_number
         self._queries: dict[int, _ListenerQuery] = {}
 
     def ask(self, query: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:

@@ -31,6 +31,7 @@ from appswitch.relay import dns_streams, packets
 from appswitch.relay.datagrams import UdpRouter
 from appswitch.relay.dns_queries import Deliver, DnsQueries
 from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
+from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.pings import Pings
 from appswitch.relay.program import RelayProgram
@@ -73,14 +74,15 @@ class Relay:
         self._streams = dns_streams.DnsStreams(loop, path, self._resolve_stream)
         self._programs: dict[int, RelayProgram] = {}
         self._log_limiter = LogLimiter()
-        self._datagrams = UdpRouter(loop, table, stats, virtual_range, run_dir)
+        self._kept = KeptSockets(loop, control)
+        self._datagrams = UdpRouter(loop, table, stats, self._kept, virtual_range, run_dir)
         gateways = self._datagrams.gateways if upstreams is None else None
         self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._datagrams.neighbours)
         self._pings = Pings(loop, self._datagrams.neighbours)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer)
         self._reply_cache = DnsReplyCache(table.version)
-        self._stopped = False
+        self._stopped = self._started = False
         self._iteration = 0
         control.setblocking(False)
         loop.watch(control.fileno(), select.EPOLLIN, self._on_control)
@@ -96,13 +98,26 @@ class Relay:
         raise SystemExit(0)
 
     def serve(self) -> None:
+        self._await_start()
         while not self._stopped:
             self._loop.turn()
             self._iteration += 1
 
+    def _await_start(self) -> None:
+        """If a previous process has left conversations or sockets, let datagrams wait until they can be delivered."""
+        poll = select.poll()
+        poll.register(self._control, select.POLLIN)
+        poll.poll()
+        self._on_control(0)  # sockets are sent first
+        is_resuming = bool(self._datagrams.saved) or self._kept.has_inherited
+        while is_resuming and not (self._started or self._stopped):
+            poll.poll()
+            self._on_control(0)
+
     def close(self) -> None:
         """Close everything except the control socket."""
         self._datagrams.affinity.close()  # first, so that the next relay process finds which server each client had
+        self._datagrams.saved.close()
         for program in list(self._programs.values()):
             self._detach(program)
         self._datagrams.close()
@@ -122,6 +137,11 @@ class Relay:
 
     def _handle_message(self, message: Message) -> None:
         match message:
+            case messages.Keep(key, fds):
+                self._kept.inherit(key, fds)
+            case messages.StartRelay():
+                self._started = True
+                self._datagrams.resume()
             case messages.SetNode(node):
                 self._datagrams.join(node)
                 # Acknowledge, because this whole host must use a new key before other hosts learn of it.

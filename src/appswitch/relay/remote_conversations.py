@@ -31,10 +31,12 @@ from appswitch.model.states import FAILING
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, Owner, free_port
+from appswitch.relay.journal import header_fields
 from appswitch.relay.packets import FourTuple, Reason, packed
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.receiver_queries import QUERY_NUMBER, TCP_QUERY_SIZE, listens
+from appswitch.relay.resumption import BY_REMOTE, SavedFlows
 from appswitch.table.codec import service_key
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
@@ -61,6 +63,7 @@ class RemoteConversations:
     _programs_at: Callable[[bytes], Iterable[RelayProgram]]  # those that have an address
     _random: Random
     _affinity: Affinity
+    _saved: SavedFlows
 
     # ---- Datagrams from programs on this host ----
 
@@ -85,7 +88,8 @@ class RemoteConversations:
         def reply_key(candidate: int) -> bytes:
             return peer.epoch + FourTuple(peer.destination, peer.port, peer.source, candidate).key()
 
-        visible_port = free_port(sent.source_port, lambda candidate: reply_key(candidate) in remote_hops, self._random)
+        preferred = self._flows.preferred_port(program.id, sent.key(), sent.source_port)
+        visible_port = free_port(preferred, lambda candidate: reply_key(candidate) in remote_hops, self._random)
         flow.peer = peer = replace(peer, source_port=visible_port)
         if peer.host and program.identity is not None:
             peer.party = self._table.policy.access().party_for(peer.host, program.identity)
@@ -163,14 +167,25 @@ class RemoteConversations:
         """Start a remote client's conversation. Return None without a receiver; if denied, a hop without `rewrite`."""
         client = _reply_peer(received, address, datagram.ANSWER)
         program = self._find_server(received)
-        owner = REMOTE_OWNER + received.sender.hex()
         if program is Reason.POLICY:  # cache the denial, so that it is not recorded for each datagram
-            flow = self._flows.create(owner, now, DENIAL_TTL, _MAX_FLOWS_PER_HOST)
+            flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, DENIAL_TTL, _MAX_FLOWS_PER_HOST)
             flow.peer = client
             return self._flows.add_hop(flow, REMOTE_OWNER, key, None)
         if isinstance(program, Reason):
             self.relays.send(client, b"", kind=datagram.NOBODY)
             return None
+        return self._open_for_client(received, client, program, key, now)
+
+    def resume(self, first: Datagram, address: tuple[str, int], now: float) -> None:
+        """Reopen a remote client's conversation after a restart, if policy still allows it. Nothing is sent."""
+        key = _key_of(first)
+        if key not in self._flows.hops(REMOTE_OWNER) and isinstance(program := self._find_server(first), RelayProgram):
+            self._open_for_client(first, _reply_peer(first, address, datagram.ANSWER), program, key, now)
+
+    def _open_for_client(
+        self, received: Datagram, client: RemotePeer, program: RelayProgram, key: bytes, now: float
+    ) -> Hop:
+        """Create the flow of a remote client that may send to `program`, and choose the port that the program sees."""
         source, local_address = packed(received.source), program.local_address(received.destination)
         program_hops, reply_sources = self._flows.hops(program.id), program.reply_sources(local_address)
 
@@ -184,18 +199,20 @@ class RemoteConversations:
             # After a restart, a reply sent before the client's next datagram was mistaken for a new conversation.
             return isinstance(hop.to, RelayProgram) or not self._affinity.replied_before(program, reply_key)
 
-        visible_port = free_port(received.source_port, lambda port: any(map(is_in_use, reply_keys(port))), self._random)
+        preferred = self._flows.preferred_port(program.id, key, received.source_port)
+        visible_port = free_port(preferred, lambda port: any(map(is_in_use, reply_keys(port))), self._random)
         main_key = reply_keys(visible_port)[0]
         client.provisional = self._affinity.pinned(program, main_key) is not None
         if client.provisional and main_key in program_hops:
             self._affinity.release(program_hops[main_key].flow)
-        flow = self._flows.create(owner, now, limit=_MAX_FLOWS_PER_HOST)
+        flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
         flow.peer, flow.parties = client, FlowParties(_sender(received), program, received.port)
         delivered = FourTuple(source, visible_port, local_address, received.port)
         hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, delivered)
         for reply_key in reply_keys(visible_port):
             self._flows.add_hop(flow, program.id, reply_key, client, any_port=not client.provisional)
         self._affinity.pin_replies(flow, program, main_key)
+        self._saved.save(flow, BY_REMOTE, program.id, key, visible_port, (header_fields(received), client.address))
         return hop
 
     def _accept_new_port(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:

@@ -10,6 +10,7 @@ The keeper process holds a copy of all items, for the next supervisor. The keys 
     child/ROLE                   {"pid"}, with its pidfd and our end of its control socket
     program/NUMBER               a program's entry, with its descriptors
     worker/INDEX/KEY             {"number": of the program}: descriptors that a worker stores for its successor
+    relay/KEY                    a socket of the relay
     gateway/port/KEY             a socket of the gateway
     gateway/queue                the socket pair over which workers pass connections to the gateway
     gateway/former/PID           the pidfd of an earlier gateway, which still carries connections

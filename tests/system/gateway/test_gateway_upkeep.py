@@ -17,6 +17,7 @@ from appswitch.header.window import MAX_SENDERS
 from appswitch.linux.timers import Timers
 from appswitch.model.address import pack
 from appswitch.model.policy.party import Party
+from appswitch.relay.kept_sockets import KeptSockets
 from support.hosts import GOSSIP
 from support.program import DEADLINE, wait_until
 from system.gateway.edge import GATEWAY, exposed
@@ -66,7 +67,8 @@ def test_the_real_port_gets_a_new_epoch_when_its_replay_memory_is_full(edge):
     wait_until(lambda: real_port(edge.g1) != place, edge.g1.describe)
 
 
-def test_only_silent_conversations_are_closed(monkeypatch):
+def test_only_silent_conversations_are_closed(monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
     now, timers, watched = [time.monotonic()], Timers(), set()
     monkeypatch.setattr(egress_datagrams, "time", SimpleNamespace(monotonic=lambda: now[0]))
     loop = SimpleNamespace(
@@ -77,7 +79,8 @@ def test_only_silent_conversations_are_closed(monkeypatch):
     monkeypatch.setattr(egress_datagrams, "Forwarder", lambda *_, **__: None)
     limits = SimpleNamespace(limits=SimpleNamespace(queries=1, connections=9))
     context = SimpleNamespace(loop=loop, counters=SimpleNamespace(add=lambda *_: None), egress=limits)
-    datagrams = egress_datagrams.EgressDatagrams(context, None, SimpleNamespace(denial=lambda *_: None), None)
+    kept = KeptSockets(timers, None)
+    datagrams = egress_datagrams.EgressDatagrams(context, None, kept, SimpleNamespace(denial=lambda *_: None), None)
 
     def open_after(silences):
         now[0] += silences * egress_datagrams.IDLE_TIMEOUT
@@ -90,7 +93,7 @@ def test_only_silent_conversations_are_closed(monkeypatch):
         same = {"sender": b"relay", "source": here, "destination": here, "port": server.getsockname()[1]}
 
         def send(port):
-            found = SimpleNamespace(**same, source_port=port, payload=b"?", party=Party("x", here))
+            found = SimpleNamespace(**same, source_port=port, payload=b"?", instance=0, tags=(), party=Party("x", here))
             datagrams.on_datagram(found, ("127.0.0.1", 1))
 
         send(1)

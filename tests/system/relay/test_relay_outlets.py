@@ -13,6 +13,7 @@ import pytest
 
 from appswitch.linux.event_loop import EventLoop
 from appswitch.relay.egress_sockets import IDLE_TIMEOUT, MAX_PER_PROGRAM, EgressSocket, EgressSockets
+from appswitch.relay.kept_sockets import KeptSockets
 from support.manual_clock import ManualClock
 from support.modes import MYSELF
 from support.program import DEADLINE
@@ -26,7 +27,10 @@ class Bench:
     def __init__(self) -> None:
         self.clock = ManualClock(EventLoop, time.monotonic())
         self.loop, self.closed = self.clock.timers, set[int]()
-        self.outlets = EgressSockets(self.loop, self._heard, lambda one: one.port not in self.closed, self._silent)
+        kept = KeptSockets(self.loop, None)  # nothing is kept, so there is no supervisor
+        self.outlets = EgressSockets(
+            self.loop, kept, self._heard, lambda one: one.port not in self.closed, self._silent
+        )
         self.heard: list[tuple[Any, ...]] = []
 
     def _heard(self, outlet: EgressSocket, address: tuple[str, int], payload: bytes | None, code: int) -> None:

@@ -18,6 +18,7 @@ from appswitch.channel import messages
 from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, with_prefix
 from appswitch.switch.processes import kill
 from appswitch.switch.supervisor.child import Child
+from appswitch.switch.supervisor.child_sockets import ChildSockets
 from appswitch.switch.supervisor.context import SupervisorContext
 
 #: Keys in the keeper's store: the sockets of each port, the pidfd of each former gateway, and the splice queue.
@@ -33,6 +34,7 @@ class GatewayLink:
     def __init__(self, context: SupervisorContext) -> None:
         self._loop, self._keeper, self._children = context.loop, context.keeper, context.children
         self._gateway = context.roles.gateway
+        self.sockets = ChildSockets(context, self._gateway, _PORT_PREFIX)
 
     def start(self, *, is_gateway_host: bool) -> None:
         """Start the process now on an ingress or egress gateway, and elsewhere when a worker first uses the queue."""
@@ -59,15 +61,8 @@ class GatewayLink:
     def on_gateway_start(self) -> None:
         """Give a new gateway process the queue, and the sockets that its predecessor has stored."""
         self._children.send(self._gateway, messages.SpliceQueue(self._queue().gateway))
-        for key, item in with_prefix(self._keeper.stored, _PORT_PREFIX).items():
-            self._children.send(self._gateway, messages.Keep(key, item.fds))
+        self.sockets.send_all()
         self._children.send(self._gateway, messages.StartGateway())
-
-    def on_message(self, message: messages.Keep | messages.Forget) -> None:
-        """Store (`Keep`) or close (`Forget`) the sockets of one port, as the gateway process asks."""
-        self._close_stored(_PORT_PREFIX + message.key)
-        if isinstance(message, messages.Keep) and message.fds:
-            self._keeper.put(_PORT_PREFIX + message.key, {}, message.fds)
 
     def resume(self) -> None:
         """Record the previous supervisor's gateway as a former one, so that it is not killed like other children."""

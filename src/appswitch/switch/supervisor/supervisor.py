@@ -30,6 +30,7 @@ from appswitch.switch.settings.effective import Settings
 from appswitch.switch.supervisor import adoption, control, run_dir_setup
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
+from appswitch.switch.supervisor.child_sockets import ChildSockets
 from appswitch.switch.supervisor.children import Children
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -92,6 +93,7 @@ class Supervisor:
         self._cluster = Cluster(context, settings.membership_path or f"{settings.run_dir}.cluster")
         self._policy = PolicyUpdates(context, self._cluster, self._view)
         self._gateway = GatewayLink(context)
+        self._relay_sockets = ChildSockets(context, self._roles.relay, "relay/")
         self._isolation = Isolation(self._roles.workers, self._add_worker, registry, self._children)
         pool = WorkerPool(context, settings)
         self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
@@ -268,8 +270,10 @@ class Supervisor:
 
     def _on_child_start(self, child: Child) -> None:
         if child is self._roles.relay:
+            self._relay_sockets.send_all()
             self._cluster.on_child_start(child)
             self._programs.on_relay_start()
+            self._children.send(child, messages.StartRelay())
         elif child is self._roles.router:
             self._cluster.on_router_start()
         elif child is self._roles.compiler:
@@ -297,7 +301,9 @@ class Supervisor:
             case messages.Idle():
                 self._programs.pool.retire(child)
             case messages.Keep() | messages.Forget() if child is self._roles.gateway:
-                self._gateway.on_message(message)
+                self._gateway.sockets.on_message(message)
+            case messages.Keep() | messages.Forget() if child is self._roles.relay:
+                self._relay_sockets.on_message(message)
             case _:
                 self._programs.on_message(child, message)
 

@@ -1,0 +1,209 @@
+"""UDP streams to a silent receiver go on, between the same ports, when any process on their way is replaced."""
+
+import os
+import select
+import signal
+from contextlib import ExitStack, suppress
+from functools import partial
+from socket import SOCK_DGRAM
+
+import pytest
+
+from support.needs import kernel_has_tcx
+from support.policies import apply, rule
+from support.program import DEADLINE, wait_until
+from system.gateway.edge import BALANCER, GATEWAY, OUTSIDE4, OUTSIDE6
+from system.health.pools import restart
+from system.service.acting import source
+
+pytestmark = pytest.mark.slow
+
+#: For actors, and for sockets outside. `read` returns the waiting datagrams as text, each with its sender.
+READ = """
+def read(sock, timeout=0.05):
+    found = []
+    while select.select([sock], [], [], 0 if found else timeout)[0]:
+        data, sender = sock.recvfrom(100)
+        found.append([data.decode(), *sender[:2]])
+    return found
+"""
+exec(READ, functions := {"select": select})
+read = functions["read"]
+
+
+@pytest.fixture(scope="module")
+def edge(lab):
+    lab.begin(g1=GATEWAY, a=("--egress", "gateway"))
+    return lab
+
+
+class InProgram:
+    """A socket of an actor."""
+
+    def __init__(self, actor, port=0, host="0.0.0.0"):
+        self.actor, self.name = actor, f"s{id(self)}"
+        self.port = actor(f"({self.name} := udp({port}, {host!r})).getsockname()[1]")
+
+    def connect(self, to):
+        self.actor(f"{self.name}.connect({tuple(to)})")
+
+    def sendto(self, data, to):
+        self.actor(f"{self.name}.sendto({data!r}, {tuple(to)})")
+
+    def read(self):
+        return self.actor(f"read({self.name})")
+
+
+class Outside:
+    """A socket of the machine outside."""
+
+    def __init__(self, edge, stack, address):
+        self.sock = stack.enter_context(edge.new_socket(address, SOCK_DGRAM))
+        self.sock.bind((address, 0))
+        self.address, self.read = self.sock.getsockname()[:2], partial(read, self.sock)
+        self.connect, self.sendto = self.sock.connect, self.sock.sendto
+
+
+def arrives(word, sender, to, receiver):
+    """Send until the word arrives, and return the source that the receiver sees."""
+
+    def attempt():
+        sender.sendto(word.encode(), tuple(to))
+        return next((tuple(seen) for text, *seen in receiver.read() if text == word), None)
+
+    return wait_until(attempt, lambda: f"{word} to arrive at {to}")
+
+
+class Stream:
+    """A client subscribes once, and the server sends `length` datagrams."""
+
+    def __init__(self, label, client, server, to, length=5, connected=False):
+        self.label, self.client, self.server, self.to = label, client, server, to
+        if connected:
+            client.connect(to)
+        self.subscriber = arrives(label, client, to, server)
+        if isinstance(server, Outside):
+            server.connect(self.subscriber)  # so that an ICMP error fails its next call
+        for number in range(length):
+            self.origin = self.push(str(number))
+
+    def push(self, word):
+        return arrives(f"{self.label} {word}", self.server, self.subscriber, self.client)
+
+    def check(self, word):
+        assert self.push(word) == self.origin, self.label
+
+    def check_source(self):
+        assert arrives("again", self.client, self.to, self.server) == self.subscriber, self.label
+
+
+@pytest.fixture
+def outside(edge):
+    with ExitStack() as stack:
+        yield partial(Outside, edge, stack)
+
+
+@pytest.fixture
+def program(actor_on):
+    def start(host, name=None, **keywords):
+        actor = actor_on(host, name, **keywords)
+        actor(source("udp") + READ)
+        return actor
+
+    return start
+
+
+def from_outside(label, actor, outside, address=OUTSIDE4, **keywords):
+    server = outside(address)
+    return Stream(
+        label, InProgram(actor, host="::" if ":" in address else "0.0.0.0"), server, server.address, **keywords
+    )
+
+
+def test_streams_outlast_upgrades_and_killed_processes(edge, program, outside):
+    direct, inner = program(edge.g1, "direct"), program(edge.a)
+    media = program(edge.a, "media", options=["--expose=5004:5004/udp", "--at=gateways"])
+    streams = [
+        from_outside(f"{way} {address} {connected}", actor, outside, address, connected=connected)
+        for way, actor in (("direct", direct), ("gateway", inner))
+        for address in (OUTSIDE4, OUTSIDE6)
+        for connected in (False, True)
+    ]
+    listed, unlisted, vip = InProgram(media, 5004), InProgram(media), inner("gethostbyname('media')")
+    edge.g1.wait_service("media", 5004)
+    streams += [
+        Stream("remote", InProgram(program(edge.g1)), listed, (vip, 5004), connected=True),
+        Stream("unlisted", InProgram(direct), unlisted, (vip, unlisted.port)),
+        Stream("published", outside(OUTSIDE4), listed, ("10.78.0.1", 5004)),
+        local := Stream("local", InProgram(inner), listed, (vip, 5004)),
+    ]
+    if kernel_has_tcx():
+        wait_until(lambda: local.check("more") or edge.a.counters()["offloaded"], edge.a.describe)
+    for host in (edge.g1, edge.a):
+        host.cli("up", "--upgrade")
+        for stream in streams:
+            stream.check(f"upgrade {host.number}")
+    for host, role in ((edge.g1, "relay"), (edge.g1, "gateway"), (edge.a, "relay")):
+        restart(host, role)
+        for stream in streams:
+            stream.check(f"{role} {host.number}")
+    for stream in streams:
+        stream.check_source()
+
+
+@pytest.mark.parametrize(("host", "role"), [("g1", "relay"), ("a", "gateway")])
+def test_a_streams_port_stays_open_and_a_new_conversation_gets_its_port_back(edge, program, outside, host, role):
+    actor = program(getattr(edge, host))
+    stream, young = from_outside("stream", actor, outside), from_outside("young", actor, outside, length=1)
+    supervisor, victim = edge.g1.role("supervisor"), os.pidfd_open(edge.g1.role(role))
+    os.kill(supervisor, signal.SIGSTOP)
+    try:
+        signal.pidfd_send_signal(victim, signal.SIGKILL)
+        assert select.select([victim], [], [], DEADLINE)[0]
+        stream.server.sock.send(b"in the gap")
+    finally:
+        os.kill(supervisor, signal.SIGCONT)
+        os.close(victim)
+    wait_until(lambda: ["in the gap", *stream.origin] in stream.client.read(), edge.g1.describe)
+
+    def is_reopened():
+        with suppress(ConnectionRefusedError):
+            return young.push("after")
+
+    wait_until(is_reopened, edge.g1.describe)
+    young.check_source()
+
+
+def test_only_earlier_peers_that_policy_allows_get_in(edge, program, outside):
+    direct, inner, media = program(edge.g1, "viewer"), program(edge.a, "guest"), program(edge.a, "secret")
+    server, vip = InProgram(media, 5004), inner("gethostbyname('secret')")
+    edge.g1.wait_service("secret", 5004)
+    allowed, closed = (from_outside(label, direct, outside) for label in ("allowed", "closed"))
+    denied = [from_outside("denied", actor, outside, OUTSIDE6, connected=True) for actor in (direct, inner)]
+    denied.append(Stream("denied", InProgram(direct), server, (vip, 5004), connected=True))
+    direct(f"{closed.client.name}.close()")
+    rules = rule("deny", server=f"outside = true, ip = '{OUTSIDE6}'") + rule("deny", server="name = 'secret'")
+    apply(edge.g1, rules)
+    for stream in denied:
+        stream.check("open conversations outlast a new policy")
+    restart(edge.g1, "relay")
+    restart(edge.a, "relay")
+    allowed.check("first")
+    outside(BALANCER).sendto(b"stranger", allowed.subscriber)
+    for stream in denied:
+        stream.server.sendto(b"denied", stream.subscriber)
+    allowed.server.sendto(b"last", allowed.subscriber)
+    seen = []
+    wait_until(lambda: seen.extend(text for text, *_ in allowed.client.read()) or "last" in seen, edge.g1.describe)
+    assert "stranger" not in seen
+    from_outside("later", inner, outside)
+    for stream in denied:  # an error would be raised, too
+        assert "denied" not in [text for text, *_ in stream.client.read()]
+
+    def is_refused():
+        try:
+            return closed.server.sock.send(b"?") and closed.server.read() and False
+        except ConnectionRefusedError:
+            return True
+
+    wait_until(is_refused, lambda: "the closed socket's port to be released")
