@@ -203,7 +203,7 @@ void handshakes_serve(void);
 /* header.c */
 enum { MAX_HEADER_SIZE = 2048 };
 size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *);
-size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *);
+size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *, Object *header);
 
 /* arrivals.c, options.c, socket_names.c, pass_through.c, loop.c */
 void accept_arrival(Object arrivals, Object listener);

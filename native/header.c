@@ -71,10 +71,11 @@ static bool is_current(Object admitted)
 }
 
 /* Check that `data` starts with a header that is not a replay, is signed with the primary key, and matches a pattern
- * that Python has admitted to this listener. If so, mark it as seen and return its size. Otherwise return 0, and Python
- * examines the header.
+ * that Python has admitted to this listener. If so, mark it as seen and return its size; `*header` is then the first
+ * header of that pattern. Otherwise return 0, and Python examines the header.
  */
-size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *note)
+size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *note,
+                    Object *header)
 {
     uint64_t counter;
     if (size < FIXED)
@@ -102,5 +103,6 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t 
         .client = name_from(GET(first, client), integer(data[port_at(data)] << 8 | data[port_at(data) + 1])),
         .server = name_from(GET(first, server), GET(first, server_port)),
     };
+    *header = first;
     return header_size;
 }

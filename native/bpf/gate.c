@@ -70,6 +70,18 @@ INLINE bool is_announced(struct arrival *arrival, __u32 sequence)
     return arrival->sequence == sequence;
 }
 
+/* Return the port's gate, and choose the program's listener. Once that has closed, only the worker's backstop is left
+ * at the port (trap/kernel/backstop.py), and it has a gate if another listener can take its clients.
+ */
+INLINE struct gate *find_gate(struct sk_reuseport_md *packet, __u32 port)
+{
+    struct gate *gate = map_lookup_elem(&gates, &port);
+
+    sk_select_reuseport(packet, &listeners, &port, 0);
+    port += BACKSTOP;
+    return gate ?: map_lookup_elem(&gates, &port);
+}
+
 SECTION("gate") int admit(struct sk_reuseport_md *packet)
 {
     struct settings *config = valid_settings();
@@ -83,8 +95,7 @@ SECTION("gate") int admit(struct sk_reuseport_md *packet)
     caller.port = swap16(tcp.from);
     caller.real_port = swap16(tcp.to);
 
-    __u32 port = caller.real_port;
-    struct gate *gate = map_lookup_elem(&gates, &port);
+    struct gate *gate = find_gate(packet, caller.real_port);
     struct arrival *known = map_lookup_elem(&arrivals, &caller);
 
     if (!gate)

@@ -100,6 +100,9 @@ struct gate {
     struct address local4, local6;
 };
 
+/* Added to a real port, this gives the key of the gate that remains when the port's listener has closed. */
+enum { BACKSTOP = 1 << 16 };
+
 struct caller {
     __u32 address;
     __u16 port, real_port;
@@ -121,7 +124,7 @@ struct flow {
 };
 
 /* The loader replaces each of these symbols with the map of that name. */
-extern char identities, settings, ends, programs, turns, backends, gates, arrivals, used_macs, flows, bell;
+extern char identities, settings, ends, programs, turns, backends, gates, arrivals, used_macs, flows, bell, listeners;
 
 #define HELPER(name, result, ...) static result (*const name)(__VA_ARGS__) = (void *)BPF_FUNC_##name
 HELPER(map_lookup_elem, void *, void *map, const void *key);
@@ -136,6 +139,7 @@ HELPER(set_retval, long, int value);
 HELPER(ringbuf_output, long, void *map, void *data, __u64 size, __u64 flags);
 HELPER(skb_load_bytes, long, void *packet, __u32 offset, void *to, __u32 size);
 HELPER(skb_load_bytes_relative, long, void *packet, __u32 offset, void *to, __u32 size, __u32 start);
+HELPER(sk_select_reuseport, long, void *packet, void *map, void *key, __u64 flags);
 HELPER(sock_ops_cb_flags_set, long, void *event, int flags);
 HELPER(reserve_hdr_opt, long, void *event, __u32 size, __u64 flags);
 HELPER(store_hdr_opt, long, void *event, const void *option, __u32 size, __u64 flags);

@@ -9,14 +9,17 @@ identify the caller. A connection without a direct path is made by a worker proc
 from __future__ import annotations
 
 import socket
+from collections import defaultdict
 from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
-from appswitch.kernel.layout import U64
+from appswitch.kernel.layout import U64, Gate
 from appswitch.kernel.probes import ProbePath, Probes
 from appswitch.model.node import LocalNode
+from appswitch.model.routing.succession import successors
+from appswitch.model.service import TCP
 from appswitch.table.compiled import GATES
 from appswitch.table.store import Table
 
@@ -44,11 +47,14 @@ class BackendDirectory:
         self._table, self._hooks, self._probes = table, hooks, probes
         self.backends: dict[Instance, Backend] = {}
         self._written: dict[int, Backend | None] = {U64.unpack(key)[0]: None for key in hooks.backends.keys()}  # noqa: SIM118
+        #: The ports and gates of this host's listeners, each with whether its backstop will admit clients.
+        self._has_successor: dict[tuple[int, Gate], bool] = {}
 
     def refresh(self, node: LocalNode) -> set[Instance]:
         """Reload the backends. Return the instances that were added or removed, or have a different gate."""
-        gates = self._hooks.gates().items()
-        local = {gate.instance: Backend(gate.id, "", port) for port, gate in gates if gate.kind == layout.SERVICE_GATE}
+        gates = {port: gate for port, gate in self._hooks.gates().items() if gate.kind == layout.SERVICE_GATE}
+        self._update_backstops(gates)
+        local = {gate.instance: Backend(gate.id, "", port) for port, gate in gates.items()}
         crosses_hosts = not self._table.policy.owners()
         current = {("", instance): backend for instance, backend in local.items()}
         current |= self._remote_backends(crosses_hosts)
@@ -65,6 +71,21 @@ class BackendDirectory:
         new_ids = {(instance, backend.id) for instance, backend in current.items()}
         self.backends = current
         return {instance for instance, _ in old_ids ^ new_ids}
+
+    def _update_backstops(self, gates: dict[int, Gate]) -> None:
+        """Let the ports of listeners admit clients after their close, if another listener could take those."""
+        services = defaultdict(list)
+        for row in self._table.services(proto=TCP) if gates else ():
+            services[row.vip, row.port].append(row)
+        succeeded = {row.instance: bool(successors(row, rows)) for rows in services.values() for row in rows}
+        before, self._has_successor = self._has_successor, {}
+        for port, gate in gates.items():
+            if (wanted := succeeded.get(gate.instance)) is None:
+                continue  # it is brand new, or has just closed
+            with suppress(OSError):  # the map is full, so the port will refuse them
+                if before.get((port, gate)) != wanted:
+                    self._hooks.set_backstop_gate(port, gate if wanted else None)
+                self._has_successor[port, gate] = wanted
 
     def remove_unused(self) -> None:
         """Delete former backends from the map. Call this once no route refers to them."""

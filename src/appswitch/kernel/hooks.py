@@ -11,7 +11,7 @@ import errno
 import logging
 import os
 import socket
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
@@ -79,11 +79,13 @@ class Hooks:
 
     def __init__(self, fds: Sequence[int]) -> None:
         self.fds = fds
-        maps = {name: BpfMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, fds, strict=False)}
+        map_fds = fds[: -len(_PROGRAMS)]
+        maps = {name: BpfMap(fd, layout.MAPS[name]) for name, fd in zip(layout.MAPS, map_fds, strict=False)}
         self.settings, self.programs, self.backends = maps["settings"], maps["programs"], maps["backends"]
         # `ends` has each socket's SocketState. `bell` is the ring buffer that wakes the process that writes the maps.
         self.ends, self.arrivals, self.flows, self.bell = maps["ends"], maps["arrivals"], maps["flows"], maps["bell"]
-        self._identities, self._gates = maps["identities"], maps["gates"]
+        self._identities, self.gate_map = maps["identities"], maps["gates"]
+        self._listeners = maps.get("listeners")
         self._program_fds = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:
@@ -115,20 +117,25 @@ class Hooks:
         backlog: int,
         address: str,
         ports: tuple[int, int] | None = None,
+        free_port: Callable[[], bool] = lambda: False,
     ) -> int:
-        """Bind a socket of the host and listen behind a gate. Return its real port. Raises OSError on failure."""
+        """Bind a socket of the host and listen behind a gate. Return its real port. Raises OSError on failure.
+
+        While `ports` is full, `free_port` is called to close one, and returns whether it has.
+        """
         self.set_state(sock, state._replace(role=layout.PREPARING))
         try:
-            _bind(sock, address, ports)
+            _bind(sock, address, ports, free_port)
+            port: int = sock.getsockname()[1]
+            self.gate_map.delete(layout.backstop_key(port))  # a worker that died may have left it
             # Some kernels attach a gate only to a listening socket. Binding to no device keeps SYNs out until then.
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
             sock.listen(backlog)
             sock.setsockopt(socket.SOL_SOCKET, _ATTACH_REUSEPORT_EBPF, self._program_fds["gate"])
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, 0)
-            port: int = sock.getsockname()[1]
             self.set_state(sock, state._replace(role=layout.LISTENER, real_port=port))
-            self._gates.put(U32.pack(port), gate.packed())
+            self.gate_map.put(U32.pack(port), gate.packed())
         except OSError:
             with suppress(OSError):
                 sock.shutdown(socket.SHUT_RDWR)
@@ -136,28 +143,53 @@ class Hooks:
             raise
         return port
 
+    def open_backstop(self, sock: _socket.socket, port: int) -> int | None:
+        """Return a second listener at the real port of the listener `sock`, which gets no clients while that is open.
+
+        Return None if the hooks are those of a released version, whose gates cannot choose. Raises OSError on failure.
+        """
+        if self._listeners is None:
+            return None
+        self._listeners.put(U32.pack(port), U32.pack(sock.fileno()))
+        family = sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)
+        with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as backstop:
+            os.fchown(backstop.fileno(), os.fstat(sock.fileno()).st_uid, -1)  # only one user's sockets share a port
+            backstop.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            backstop.bind(("", port))
+            backstop.listen(socket.SOMAXCONN)
+            return backstop.detach()
+
+    def set_backstop_gate(self, port: int, gate: Gate | None) -> None:
+        """Set the gate that admits clients to a port's backstop once its listener has closed. None admits nobody."""
+        if gate is None:
+            self.gate_map.delete(layout.backstop_key(port))
+        elif self._listeners is not None:
+            self.gate_map.put(layout.backstop_key(port), gate.packed())
+
     def gate(self, port: int) -> Gate | None:
         """Return the gate at this real port, or None once its listener is closed."""
-        value = self._gates.get(U32.pack(port))
+        value = self.gate_map.get(U32.pack(port))
         return None if value is None else Gate.unpack(value)
 
     def gates(self) -> dict[int, Gate]:
-        """Return all gates, by real port."""
-        ports = (U32.unpack(key)[0] for key in self._gates.keys())  # noqa: SIM118
-        return {port: gate for port in ports if (gate := self.gate(port))}
+        """Return the gates of all open listeners, by real port."""
+        ports = (U32.unpack(key)[0] for key in self.gate_map.keys())  # noqa: SIM118
+        return {port: gate for port in ports if port < layout.BACKSTOP and (gate := self.gate(port))}
 
     def remove_gate(self, port: int) -> None:
-        self._gates.delete(U32.pack(port))
+        self.gate_map.delete(U32.pack(port))
 
 
-def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None) -> None:
+def _bind(sock: _socket.socket, address: str, ports: tuple[int, int] | None, free_port: Callable[[], bool]) -> None:
     """Bind without SO_REUSEPORT, which could join another listener. EINVAL means that it is still bound from before."""
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 0)
     with socket.socket(fileno=os.dup(sock.fileno())) as typed:  # a bare socket object does not know its family
         try:
             bind_in(typed, address, ports)
         except OSError as error:
-            if error.errno == errno.EADDRINUSE and ports is not None:
+            if error.errno == errno.EADDRINUSE and free_port():
+                _bind(sock, address, ports, free_port)
+            elif error.errno == errno.EADDRINUSE and ports is not None:
                 log.warning("--port-range is full, so other hosts reach a listener by the fallback at best: widen it")
                 bind_in(typed, address, None)
             elif error.errno != errno.EINVAL:

@@ -31,6 +31,9 @@ BALANCE, TO_WORKER, TO_OUTSIDE, REFUSE, REFUSE_UNLESS_NEW = range(5)
 #: The kinds of gates. A gate is the BPF filter on a listener, which admits only known clients.
 SERVICE_GATE, FALLBACK_GATE, PROBE_GATE = range(3)
 
+#: Added to a real port, this gives the key of the gate that remains when the port's listener has closed.
+BACKSTOP = 1 << 16
+
 U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
 IDENTITY = struct.Struct("=QII16s16s")  # host's namespace, program, fallback port, IPv4 and IPv6 source
 SETTINGS = struct.Struct(f"=QQQ{16 * MAX_KEYS}s")  # end of the lease, number of keys, tunnel's first octet, keys
@@ -56,6 +59,8 @@ MAPS = {
     "used_macs": MapSpec(maps.LRU_HASH, U64.size, 1, 1 << 18),  # against replays of our TCP option
     "flows": MapSpec(maps.HASH, FLOW.size, U64.size, 1 << 14, NO_PREALLOC),  # counts of connects
     "bell": MapSpec(maps.RING, 0, 0, mmap.PAGESIZE),  # wakes the process that writes the maps
+    # Programs' listeners, by real port. It comes last, because the hooks of released versions lack it.
+    "listeners": MapSpec(maps.REUSEPORT_SOCKETS, U32.size, U32.size, 1 << 16),
 }
 
 
@@ -101,6 +106,10 @@ class Gate(NamedTuple):
     @classmethod
     def unpack(cls, data: bytes) -> Gate:
         return cls(*_GATE.unpack(data))
+
+
+def backstop_key(port: int) -> bytes:
+    return U32.pack(BACKSTOP + port)
 
 
 def was_admitted(arrival: bytes | None) -> bool:

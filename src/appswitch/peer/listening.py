@@ -7,6 +7,7 @@ import logging
 import mmap
 import os
 import socket
+from collections.abc import Callable
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import MEMORY_SIZE, Windows
@@ -22,11 +23,14 @@ _MAX_ATTEMPTS = 16
 TUNNEL_OVERLAP = 30.0
 
 
-def listen(node: LocalNode, family: int) -> tuple[socket.socket, str] | None:
+def listen(
+    node: LocalNode, family: int, free_port: Callable[[], bool] = lambda: False
+) -> tuple[socket.socket, str] | None:
     """Return a new listening socket and the address at which other hosts reach it, or log the error and return None.
 
     It is bound to the node's address, if possible in the `family` of the program's listener, so that accepted sockets
     look like the program's own. Outside a cluster it is bound to loopback, and its connections are rejected.
+    While no port is left, `free_port` is called to close one, and returns whether it has.
     """
     if not node.host:
         return _bind_and_listen(socket.AF_INET, "127.0.0.1", None), "127.0.0.1"
@@ -40,6 +44,8 @@ def listen(node: LocalNode, family: int) -> tuple[socket.socket, str] | None:
             return _bind_and_listen(socket.AF_INET6, f"::ffff:{local_address}", node.port_range), node.address
         return _bind_and_listen(socket.AF_INET, local_address, node.port_range), node.address
     except OSError as error:
+        if error.errno == errno.EADDRINUSE and free_port():
+            return listen(node, family, free_port)
         log.error("no port on %s for incoming connections from other hosts: %s", local_address, error.strerror)
         return None
 

@@ -33,9 +33,10 @@ from typing import Any, NamedTuple
 #: 4: workers store an epoll for each server (trap/accepted_sockets.py).
 #: 5: programs have opened ports and links.
 #: 6: programs have generators other than seccomp.
-FORMAT = 6
+#: 7: the kernel generator has a map of listeners, and workers store their backstops (trap/kernel/backstop.py).
+FORMAT = 7
 #: The earlier formats that this version can take over.
-EARLIER_FORMATS = (1, 2, 3, 4, 5)
+EARLIER_FORMATS = (1, 2, 3, 4, 5, 6)
 
 #: Names for the keys above whose spelling does not say what they mean.
 STOPPING_KEY, UPGRADING_KEY, CHILDREN_KEY = "end", "way", "staff"

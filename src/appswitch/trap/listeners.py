@@ -201,6 +201,7 @@ class Listeners:
         for row in self._table.services(program.number, TCP):
             fds = stored.pop(key_of(row.cookie), [])
             listener = self._from_row(row, fds[0] if fds else -1)
+            listener.host_ports = program.options.host_ports(row.port)
             self.real_ports.inherit(listener, fds[1:])
             self._register(listener)
             if row.cookie not in live:
@@ -277,7 +278,7 @@ class Listeners:
             log.warning("the row of a closed listener cannot be removed yet: %s", error)
         for listener in up:
             listener.row = replace(listener.row, state=DOWN)
-            self.real_ports.close(listener)
+            self.real_ports.retire(listener)
             listener_options.withdraw_window(listener.cookie)
             with suppress(FileNotFoundError):
                 os.unlink(listener.row.listener)

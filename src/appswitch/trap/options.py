@@ -66,6 +66,13 @@ class ProgramOptions:
         """Return the name that an alias stands for in this program, or the name itself."""
         return self.link.get(name, name)
 
+    def host_ports(self, port: int) -> frozenset[object]:
+        """Return a value for each port of this host or of a gateway that leads outside clients to the TCP `port`."""
+        exposed = (place for item in self.expose if item.port == port for place in item.places())
+        opened = (item for item in self.open if item.port == port)
+        published = ((item.name, gateway) for item in self.publish if item.inner == port for gateway in self.at)
+        return frozenset((*exposed, *opened, *published))
+
     def message(self) -> dict[str, Any]:
         """Encode the options for a worker. Fields unknown to released versions are omitted at their default."""
         message = {option.name: getattr(self, option.name) for option in fields(self)} | {

@@ -87,5 +87,6 @@ class Listener:
     accepted_by: dict[int, int] = field(default_factory=dict)  # thread -> the code address of its last accept() call
     needs_tcp: bool = False  # whether one of them would die of a Unix socket's early SIGPIPE, or aborts connections
     accepts: int = 0  # the number of connections accepted so far
+    host_ports: frozenset[object] | None = None  # where its program publishes it (`ProgramOptions.host_ports`)
     #: Verified identity headers, by the bytes that repeat. On a match, C code checks only the MAC and the counter.
     admitted: dict[bytes, Admitted] = field(default_factory=dict)

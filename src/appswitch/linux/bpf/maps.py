@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ctypes
 import mmap
+import os
 import struct
 from contextlib import suppress
 from typing import NamedTuple, Self
@@ -12,6 +13,7 @@ from appswitch.linux import libc
 from appswitch.linux.bpf.syscall import Buffer, bpf, object_info, to_buffer
 
 HASH, ARRAY, PROG_ARRAY, LRU_HASH, HASH_OF_MAPS, CGROUP_STORAGE, SOCKET_STORAGE, RING = 1, 2, 3, 9, 13, 19, 24, 27
+REUSEPORT_SOCKETS = 20
 NO_PREALLOC, CLONE = 1, 1 << 9
 
 _CREATE, _LOOKUP, _UPDATE, _DELETE, _NEXT_KEY = range(5)
@@ -42,6 +44,10 @@ class BpfMap:
             return cls(bpf(_CREATE, attributes), spec)
         with libc.closing_fd(_load_btf(spec.value_size // 4)) as btf:
             return cls(bpf(_CREATE, attributes + struct.pack("=III", btf, 1, 2)), spec)  # key and value types
+
+    def dup(self) -> Self:
+        """Return the same map under a new descriptor."""
+        return type(self)(os.dup(self.fd), self._spec)
 
     def put(self, key: bytes, value: bytes) -> None:
         """Add or replace an entry. Raises OSError, with E2BIG or ENOMEM if the map is full."""

@@ -8,10 +8,11 @@ from __future__ import annotations
 from collections.abc import Callable, Collection
 from typing import NamedTuple
 
+from appswitch.model import app_tags
 from appswitch.model.address import is_link_local, is_loopback
 from appswitch.model.app_tags import from_different_files, strict_denial
 from appswitch.model.capabilities import CURRENT
-from appswitch.model.containers.engine_tags import isolation_reason
+from appswitch.model.containers.engine_tags import is_reserved, isolation_reason
 from appswitch.model.identity import Identity, Tags, link_local, vip_behind
 from appswitch.model.policy.groups import GROUP, Verdict, check
 from appswitch.model.policy.owners import NO_OWNERS, Owners
@@ -106,6 +107,25 @@ class Access:
             verdict = self._verdicts[key] = decide(self.policy, *key)
         return verdict
 
+    def admits_clients_of(self, server: Party, other: Party, port: int, protocol: int) -> bool:
+        """Return whether every client that may connect to `server` may connect to `other`, whoever that client is.
+
+        This is certain if they differ only in tags that neither a rule nor a built-in check distinguishes.
+        """
+        if server == other:
+            return True
+        if _built_in(server) != _built_in(other):
+            return False
+        if self.policy is None:
+            return True
+        if self.policy.owners.refusal(other):
+            return False
+        return self.verdict(server, other, port, protocol).allowed and all(  # `server` may always reach itself
+            rule.server.matches(server, unknown=rule.action == DENY)
+            == rule.server.matches(other, unknown=rule.action == DENY)
+            for rule in self.policy.rules
+        )
+
     def party(self, program: Identity | Service) -> Party:
         """Return the party of a local program, or of an instance on any host."""
         host = program.host if isinstance(program, Service) else ""
@@ -115,6 +135,12 @@ class Access:
     def party_for(self, host: str, program: Identity) -> Party | None:
         """Return the party to put into datagrams for `host`, or None if that host does not support it."""
         return None if self.groups_only(host) else self.party(program)
+
+
+def _built_in(server: Party) -> Party:
+    """Return a server with only those tags that `decide` reads by itself, without a rule."""
+    tags = (tag for tag in server.tags if tag[0] in (GROUP, *app_tags.KEYS) or is_reserved(tag[0]))
+    return server._replace(tags=tuple(tags))
 
 
 def remote_client(reported: Party | None, source: bytes, tags: Tags, vip: bytes) -> Party:

@@ -196,6 +196,7 @@ def new_listener(row: Service, native: Borrowed, family: int) -> Listener:
 
 def publish(worker: Worker, listener: Listener) -> None:
     """Put a new listener into the table. After an error the caller must drop it."""
+    listener.host_ports = worker.programs[listener.program].options.host_ports(listener.row.port)
     worker.listeners.add(listener)
     worker.listeners.check_balance(listener.row)
     worker.listeners.reserved_ports.store(listener)

@@ -3,7 +3,7 @@
 Each starts with a header that has the client's identity, authenticated by a key of the cluster (`ring`). Only after the
 header is verified and policy allows it does the program get the socket, with a `Note` of its virtual addresses. Replays
 are detected by the listener's `windows` of counters, which start anew with each *epoch*, a random id in the header.
-A listener's `row` is its entry in the service table.
+A listener's `row` is its entry in the service table. Once it has closed, its connections go to its `successors`.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from appswitch.model.flow import to_instance
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.service import TCP
+from appswitch.model.states import DOWN
 from appswitch.peer.handoff import Note
 from appswitch.peer.header_reader import MAX_WAITING, HeaderReader, Inbound
 from appswitch.peer.source_check import check_source
@@ -34,6 +35,7 @@ from appswitch.peer.tcp import reset, socket_of
 from appswitch.table.ends import INGRESS, REMOTE
 from appswitch.trap import core, memory
 from appswitch.trap.calls import accept
+from appswitch.trap.inbound import successors
 from appswitch.trap.sockets import Admitted, Listener
 from appswitch.trap.worker import Worker
 
@@ -96,10 +98,15 @@ class Arrivals:
         if header is None or ring is None:
             _reject_unidentified(worker, listener, sock, address)
             return
+        client = _client_of(header, listener)
+        kind = INGRESS if client.outside else REMOTE
+        note = Note(kind, header.client, header.client_port, header.server, header.server_port)
+        if listener.row.state == DOWN:
+            self.deliver(worker, listener, sock, note, header)
+            return
         if listener.windows.full:
             worker.listeners.real_ports.renew_epoch(listener)
         version, access = worker.table.version(), worker.table.policy.access()
-        client = remote_client(header.party, header.client, header.tags, listener.row.vip)
         verdict = access.verdict(client, access.party(listener.row), header.server_port, TCP)
         if not verdict.allowed:
             _deny(worker, listener, header, client, verdict.rule)
@@ -110,13 +117,16 @@ class Arrivals:
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
             os.fchown(sock.fileno(), listener.row.uid, -1)  # for firewall rules that match a socket's owner
-        kind = INGRESS if client.outside else REMOTE
-        note = Note(kind, header.client, header.client_port, header.server, header.server_port)
-        self.deliver(worker, listener, sock, note)
+        self.deliver(worker, listener, sock, note, header)
 
-    def deliver(self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> None:
-        """Deliver an admitted connection. If the listener's queue is full, wait for space for a limited time."""
-        if _try_deliver(worker, listener, sock, note):
+    def deliver(
+        self, worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None = None
+    ) -> None:
+        """Deliver an admitted connection. If the listener's queue is full, wait for space for a limited time.
+
+        `header` is any header of the same client. It is None if a previous worker has admitted the connection.
+        """
+        if _try_deliver(worker, listener, sock, note, header):
             return
         cookie = listener.cookie
         if self._queued[cookie] >= MAX_QUEUED:
@@ -126,7 +136,7 @@ class Arrivals:
         deadline = time.monotonic() + QUEUE_TIMEOUT
 
         def retry() -> None:
-            if not _try_deliver(worker, listener, sock, note):
+            if not _try_deliver(worker, listener, sock, note, header):
                 if time.monotonic() < deadline:
                     worker.backlog_waiters.hold(listener.row, sock.fileno(), note, retry)
                     return
@@ -138,12 +148,16 @@ class Arrivals:
         worker.backlog_waiters.hold(listener.row, sock.fileno(), note, retry)
 
 
+def _client_of(header: Header, listener: Listener) -> Party:
+    return remote_client(header.party, header.client, header.tags, listener.row.vip)
+
+
 def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tuple[int, Header | None]:
     """Return the header's size and the verified header, which is None if the listener takes no remote clients."""
     size, ring = proxy2.size(data), worker.hosts.ring
     if len(data) < size:
         raise Truncated(size)
-    if ring is None or listener.row.state != "up":
+    if ring is None or listener.real_port_fd < 0:  # its replay windows are gone
         return size, None
     program = worker.programs.get(listener.row.program)
     sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)
@@ -179,19 +193,20 @@ def _cache_admission(listener: Listener, header: Header, ring: KeyRing, version:
     listener.admitted[key] = Admitted(header, listener.row, version, source_number)
 
 
-def _try_deliver(worker: Worker, listener: Listener, sock: _socket.socket, note: Note) -> bool:
-    """Deliver a connection, or reset it if the listener is closed. Returns False if the queue is full."""
-    try:
-        accept.deliver(worker, listener, sock.fileno(), note)
-    except BlockingIOError:
-        return False
-    except OSError:
-        worker.listeners.refused(listener.row)
-        reset(sock)  # the listener has closed meanwhile, and the kernel would reset it too
-        return True
-    worker.counters.add("arrived")
-    sock.close()
-    return True
+def _try_deliver(worker: Worker, listener: Listener, sock: _socket.socket, note: Note, header: Header | None) -> bool:
+    """Deliver a connection, or pass it on if the listener is closed. Returns False if the queue is full."""
+    if listener.row.state != DOWN:
+        try:
+            accept.deliver(worker, listener, sock.fileno(), note)
+        except BlockingIOError:
+            return False
+        except OSError:
+            worker.listeners.refused(listener.row)
+        else:
+            worker.counters.add("arrived")
+            sock.close()
+            return True
+    return successors.pass_on(worker, listener, sock, note, header and _client_of(header, listener)) is None
 
 
 def _reject_overflow(worker: Worker, sock: _socket.socket) -> None:

@@ -13,7 +13,7 @@ import os
 import socket
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import Windows
@@ -26,6 +26,7 @@ from appswitch.peer.hosts import Hosts
 from appswitch.peer.listening import TUNNEL_OVERLAP, PersistentWindows, enters_tunnel, listen
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
+from appswitch.trap.inbound.lingering import LingeringPorts
 from appswitch.trap.sockets import Listener
 
 
@@ -38,15 +39,22 @@ class RealPorts:
     hosts: Hosts
     new_acceptor: Callable[[Listener], Acceptor]
     store: Callable[[Listener], None]
+    lingering: LingeringPorts = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.lingering = LingeringPorts(self.table, self.events)
 
     def open(self, listener: Listener) -> None:
         """Open and watch a real port if the service needs one. The caller must still store its copies."""
-        if self._needs_port(listener.row) and (opened := listen(self.hosts.node, listener.family)) is not None:
+        if self._needs_port(listener.row) and (opened := self._listen(listener)) is not None:
             real, address = opened
             listener.row = replace(listener.row, real=(address, real.getsockname()[1]))
             listener.real_port_fd = real.detach()
             self._watch(listener)
             self._begin_epoch(listener)
+
+    def _listen(self, listener: Listener) -> tuple[socket.socket, str] | None:
+        return listen(self.hosts.node, listener.family, self.lingering.close_oldest)
 
     def _needs_port(self, row: Service) -> bool:
         """In a cluster even a loopback listener (`own_only`) needs one, because its virtual IP may span hosts."""
@@ -124,7 +132,7 @@ class RealPorts:
             return False
         if not enters_tunnel(node, row.real[0]):
             return False
-        if (opened := listen(node, listener.family)) is None:
+        if (opened := self._listen(listener)) is None:
             return False
         real, address = opened
         listener.windows = windows.copy()
@@ -137,6 +145,14 @@ class RealPorts:
         self._watch(listener)
         self.events.call_later(TUNNEL_OVERLAP, lambda: self._close_previous(listener))
         return True
+
+    def retire(self, listener: Listener) -> None:
+        """Close the port of a listener that has closed. In a cluster it lingers while the listener has a successor."""
+        if listener.row.epoch and listener.acceptor is not None:
+            self.lingering.add(listener.row, listener.row.real[1], lambda: self.close(listener))
+        else:
+            self.close(listener)
+        self.lingering.close_unneeded()  # it may have been the last successor of others
 
     def close(self, listener: Listener) -> None:
         self._close_previous(listener)

@@ -11,6 +11,7 @@ import _socket
 import os
 import select
 import socket
+from collections.abc import Callable
 from contextlib import suppress
 
 from appswitch.channel import messages
@@ -21,6 +22,7 @@ from appswitch.peer import tcp
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import INGRESS
+from appswitch.trap.kernel.backstop import Backstop, pass_on
 from appswitch.trap.sockets import Listener
 from appswitch.trap.worker import Worker
 
@@ -30,13 +32,13 @@ _MAX_DIALING = 8
 
 
 def key_of(cookie: int) -> str:
-    """Return the key under which the supervisor stores a Unix listener."""
+    """Return the key under which the supervisor stores a Unix listener, and the backstop if there is one."""
     return f"{_PREFIX}{cookie}"
 
 
-def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
-    """Remove the Unix listeners from a program's stored descriptors, and return them by cookie."""
-    return {int(key.removeprefix(_PREFIX)): stored.pop(key)[0] for key in list(stored) if key.startswith(_PREFIX)}
+def take_stored(stored: dict[str, list[int]]) -> dict[int, list[int]]:
+    """Remove the Unix listeners and backstops from a program's stored descriptors, and return them by cookie."""
+    return {int(key.removeprefix(_PREFIX)): stored.pop(key) for key in list(stored) if key.startswith(_PREFIX)}
 
 
 def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
@@ -52,17 +54,33 @@ def splice(worker: Worker, near: _socket.socket, far: _socket.socket) -> None:
 
 
 class KernelListener:
-    """A program's real listener at `port`, and the Unix listener that represents it. Owns `unix_listener`."""
+    """A program's real listener at `port`, and the Unix listener that represents it. Owns `unix_listener`.
+
+    `on_closed` is called when a connection finds the real listener closed. It must call `close`.
+    """
 
     def __init__(
-        self, worker: Worker, hooks: Hooks, listener: Listener, unix_listener: _socket.socket, port: int, gate: int
+        self,
+        worker: Worker,
+        hooks: Hooks,
+        listener: Listener,
+        unix_listener: _socket.socket,
+        port: int,
+        gate: int,
+        on_closed: Callable[[], None],
     ) -> None:
         self._worker, self._hooks, self._unix_listener, self._gate = worker, hooks, unix_listener, gate
         self.listener, self.port = listener, port
+        self._on_closed = on_closed
+        self._backstop: Backstop | None = None
         self._dialing = 0
         self._closed = False
         self._acceptor = Acceptor(worker.events, unix_listener.fileno(), self._on_accept, worker.handle_fd_shortage)
         self._acceptor.start()
+
+    def add_backstop(self, fd: int) -> None:
+        """Take ownership of the worker's own listener at `port`."""
+        self._backstop = Backstop(self._worker, self._hooks, self.listener, fd, self.port)
 
     def is_open(self) -> bool:
         gate = None if self._closed else self._hooks.gate(self.port)
@@ -73,19 +91,30 @@ class KernelListener:
         return self.listener.program not in self._worker.programs
 
     def close(self) -> None:
+        """Refuse further clients, and pass the queued ones to the service's other listeners."""
         self._closed = True
-        self._acceptor.stop()
         with suppress(OSError):
             self._unix_listener.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
+        self._acceptor.start()
+        while self._acceptor.accept_pending():
+            pass
+        self._acceptor.stop()
         self._unix_listener.close()
+        if self._backstop is not None:
+            self._backstop.retire()
+
+    def _pass_on(self, near: _socket.socket, note: Note) -> None:
+        if not self._closed:
+            self._on_closed()  # first, so that no other closed listener can pass the connection back
+        pass_on(self._worker, self.listener, near, note)
 
     def _on_accept(self, fd: int, _address: object) -> None:
         if (taken := self._worker.receiver.receive(fd)) is not None:
             client_fd, note = taken
             self.listener.accepts += 1
-            self._dial(tcp.socket_of(client_fd), note)
+            (self._dial if self.is_open() else self._pass_on)(tcp.socket_of(client_fd), note)
             self._worker.backlog_waiters.wake_one(self.listener.cookie)
-        if self._dialing >= _MAX_DIALING:
+        if self._dialing >= _MAX_DIALING and not self._closed:
             self._acceptor.stop()
 
     def _dial(self, near: _socket.socket, note: Note) -> None:
@@ -106,8 +135,11 @@ class KernelListener:
                 return
             if not self._program_exited():
                 arrivals.delete(caller)
-            near.close()
             tcp.reset(far)
+            if self.is_open():
+                near.close()
+            else:
+                self._pass_on(near, note)
 
         def on_done() -> None:
             stop()

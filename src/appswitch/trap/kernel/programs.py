@@ -75,7 +75,7 @@ class KernelCalls:
         self.bound_ports[program.number] = BoundPorts(program, hooks, self._supervisor)
         self._worker.compiled_maps.watch()
 
-    def recover(self, program: TrappedProgram, unix_listeners: dict[int, int]) -> None:
+    def recover(self, program: TrappedProgram, unix_listeners: dict[int, list[int]]) -> None:
         """Serve the previous worker's listeners. `unix_listeners` is the result of `inbound.take_stored`."""
         worker, hooks = self._worker, self._hooks[program.number]
         gates = {gate.instance: (port, gate.id) for port, gate in hooks.gates().items()}
@@ -83,12 +83,17 @@ class KernelCalls:
             if (listener := worker.listeners.get(row.cookie)) is None:
                 continue
             if row.instance in gates and row.cookie in unix_listeners:
-                unix_listener = _socket.socket(fileno=unix_listeners.pop(row.cookie))
-                self._serve(KernelListener(worker, hooks, listener, unix_listener, *gates[row.instance]))
+                fd, *backstop = unix_listeners.pop(row.cookie)
+                unix_listener = _socket.socket(fileno=fd)
+                server = KernelListener(worker, hooks, listener, unix_listener, *gates[row.instance], self._sweep)
+                self._serve(server)
+                if backstop:
+                    server.add_backstop(*backstop)
             else:
                 worker.listeners.drop(listener)
-        for cookie, fd in unix_listeners.items():
-            os.close(fd)
+        for cookie, fds in unix_listeners.items():
+            for fd in fds:
+                os.close(fd)
             self._supervisor.forget(inbound.key_of(cookie))
 
     def detach(self, program: TrappedProgram) -> None:
@@ -204,8 +209,10 @@ class KernelCalls:
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, identity.source4, identity.source6)
         wildcard = "0.0.0.0" if twin.family == AF_INET else "::"
         ports = worker.hosts.node.port_range if identity.named else None  # other hosts reach only named programs
+        lingering = worker.listeners.real_ports.lingering
+        lingering.close_at(state.real_port)  # a socket that listens again may still be bound there
         try:
-            real_port = hooks.listen(sock, state, gate, backlog, wildcard, ports)
+            real_port = hooks.listen(sock, state, gate, backlog, wildcard, ports, lingering.close_oldest)
         except OSError as error:
             raise Failure(errno.EADDRINUSE) if error.errno == errno.EADDRINUSE else error from None
         with ExitStack() as on_failure:
@@ -216,10 +223,14 @@ class KernelCalls:
             unix_listener.bind(row.listener)
             unix_listener.listen(backlog)
             listener = listen.new_listener(row, twin, twin.family)
-            server = KernelListener(worker, hooks, listener, unix_listener, real_port, gate.id)
+            server = KernelListener(worker, hooks, listener, unix_listener, real_port, gate.id, self._sweep)
             self._serve(server)
             on_failure.callback(self._remove, server)
-            self._supervisor.store(inbound.key_of(row.cookie), program.number, [unix_listener.fileno()])
+            stored = [unix_listener.fileno()]
+            if (backstop := hooks.open_backstop(sock, real_port)) is not None:
+                server.add_backstop(backstop)
+                stored.append(backstop)
+            self._supervisor.store(inbound.key_of(row.cookie), program.number, stored)
             listen.publish(worker, listener)
             worker.listeners.changed(listener.row)
             on_failure.pop_all()

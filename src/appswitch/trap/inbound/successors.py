@@ -1,0 +1,76 @@
+"""Passes a connection whose listener has closed to a *successor*: another listener of this host for the same service.
+
+The successor gets it only if the client could have connected to it directly. A `row` is a listener's entry in the
+service table, a `Note` has the connection's virtual addresses, and a `Party` is a client as the policy sees it.
+"""
+
+from __future__ import annotations
+
+import _socket
+
+from appswitch.model.address import is_loopback
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.routing import succession
+from appswitch.model.service import TCP, Service
+from appswitch.peer.handoff import Note
+from appswitch.peer.tcp import reset
+from appswitch.table.ends import INGRESS
+from appswitch.trap.inbound.ingress_delivery import deliver_to
+from appswitch.trap.options import ProgramOptions
+from appswitch.trap.sockets import Listener
+from appswitch.trap.transports.local_failover import offer
+from appswitch.trap.worker import Worker
+
+
+def pass_on(
+    worker: Worker, closed: Listener, sock: _socket.socket, note: Note, client: Party | None = None
+) -> Service | None:
+    """Deliver a connection to a successor, or reset it, and return None. Either closes `sock`.
+
+    If their queues are full, leave it open and return the successor to wait for. Without `client`, all that is known
+    is that the closed listener admitted it.
+    """
+    if client is None and note.kind == INGRESS:
+        client = outsider(note.client)
+    rows = succession.successors(closed.row, worker.table.lookup(closed.row.vip, closed.row.port)[0])
+    rows = _allowed(worker, closed.row, [row for row in rows if _is_reachable(worker, closed, row, note)], note, client)
+    taken, full, _ = offer(worker, rows, lambda row: deliver_to(worker, row, sock, note))
+    if taken is not None:
+        sock.close()
+    elif full:
+        return full[0]
+    else:
+        worker.listeners.real_ports.lingering.close_unneeded()  # first, so that a client that retries is refused
+        reset(sock)
+    return None
+
+
+def _is_reachable(worker: Worker, closed: Listener, row: Service, note: Note) -> bool:
+    """Return whether the way by which the connection came also leads to `row`."""
+    outside, sandboxes = note.kind == INGRESS, worker.table.sandboxes
+    if not succession.takes_addresses(row, closed.row, note.client, note.server, outside=outside):
+        return False
+    if row.program == closed.program:
+        return True
+    if is_loopback(note.server) and any(box.private and sandboxes.owns(box, row) for box in sandboxes.under(row.vip)):
+        return False
+    if not outside:
+        return True
+    record = worker.table.program(row.program)
+    if record is None or closed.host_ports is None:
+        return False
+    return closed.host_ports <= ProgramOptions.from_message(record["options"]).host_ports(row.port)
+
+
+def _allowed(worker: Worker, closed: Service, rows: list[Service], note: Note, client: Party | None) -> list[Service]:
+    """Return the rows to which policy admits the client. Record a denial if it admits it to none."""
+    access = worker.table.policy.access()
+    if client is None:
+        return [row for row in rows if access.admits_clients_of(access.party(closed), access.party(row), row.port, TCP)]
+    verdicts = [(row, access.verdict(client, access.party(row), row.port, TCP)) for row in rows]
+    for row, verdict in verdicts:
+        worker.flows.audit(verdict, client, 0, row.label, (note.server, note.server_port))
+    allowed = [row for row, verdict in verdicts if verdict.allowed]
+    if rows and not allowed:
+        worker.flows.deny_at(worker.flows.named(client, note.client), rows[0], verdicts[0][1].rule)
+    return allowed
