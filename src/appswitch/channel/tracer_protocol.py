@@ -21,6 +21,9 @@ ANSWER, PROCEED = 1, 2
 REPLACE, HAND_OVER = 3, 4
 #: The worker did not wait for the result of the request with this serial number. If that failed, the call must fail.
 UNAWAITED = 5
+#: UNAWAITED with this serial number, which no installation has, means that the call has begun to wait for an event.
+#: Older tracers ignore it, whereas they would take a new kind for PROCEED.
+WAITING_SERIAL = 0
 #: Asks the tracer to send this `CALL` again.
 RESEND = 6
 

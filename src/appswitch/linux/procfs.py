@@ -3,12 +3,14 @@
 from __future__ import annotations
 
 import os
+import signal
 from contextlib import suppress
 from typing import NamedTuple
 
 #: The numbers of fields in proc_pid_stat(5).
 STAT_PARENT, STAT_FLAGS, STAT_START_TIME, STAT_SIGIGNORE, STAT_SIGCATCH = 4, 9, 22, 33, 34
 STAT_CPU_TIMES, STAT_ARG_START, STAT_ARG_END = (14, 15, 16, 17), 48, 49
+_IGNORED_BY_DEFAULT = sum(1 << each - 1 for each in (signal.SIGCHLD, signal.SIGCONT, signal.SIGURG, signal.SIGWINCH))
 
 
 def read_text(path: str) -> str:
@@ -40,6 +42,26 @@ class Dispositions(NamedTuple):
 def dispositions(tid: int) -> Dispositions:
     """Return the signal dispositions of a thread's process. Raises OSError if it has exited."""
     return Dispositions(*stat_numbers(tid, STAT_SIGIGNORE, STAT_SIGCATCH))  # twice as fast as reading "status"
+
+
+class SignalMasks(NamedTuple):
+    """Bit masks of a thread's signals, including the real-time ones. Bit 0 is signal 1."""
+
+    #: The signals that are pending for the thread or its process, and that it does not block.
+    deliverable: int
+    #: The signals whose delivery has no effect, by SIG_IGN or by default.
+    ignored: int
+
+
+def signal_masks(tid: int) -> SignalMasks:
+    """Return the state of a thread's signals. Both masks are empty if it cannot be inspected."""
+    if not (status := read_text(f"/proc/{tid}/status")):
+        return SignalMasks(0, 0)
+    own, shared, blocked, ignored, handled = (
+        int(status.partition(f"\n{name}:\t")[2].partition("\n")[0], 16)
+        for name in ("SigPnd", "ShdPnd", "SigBlk", "SigIgn", "SigCgt")
+    )
+    return SignalMasks((own | shared) & ~blocked, ignored | _IGNORED_BY_DEFAULT & ~handled)
 
 
 def command(pid: int) -> list[str]:

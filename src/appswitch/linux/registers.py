@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import ctypes
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from appswitch.linux import arch, ptrace
+from appswitch.linux import arch, procfs, procmem, ptrace
 
 NO_CALL = -1
 _NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
+#: On aarch64: the instruction `svc #0`, and a call number that marks a thread until it returns to its program.
+_SVC, _SETTLED = bytes.fromhex("010000d4"), -2
 
 
 class _Layout(NamedTuple):
@@ -58,18 +60,20 @@ def set_last_argument(tid: int, value: int) -> None:
 
 
 class Registers:
-    """A snapshot of a thread that has stopped in a system call before the kernel executed it. Methods raise OSError.
+    """A snapshot of a thread that has stopped in a system call, with the call's arguments. Methods raise OSError.
 
     Each method starts from the snapshot, so it also undoes any earlier change.
     """
 
-    __slots__ = ("_saved", "_tid", "arguments", "ip", "number", "sp")
+    __slots__ = ("_saved", "_tid", "arguments", "ip", "number", "result", "sp")
 
     def __init__(self, tid: int) -> None:
         ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
         self._tid, self._saved = tid, _buffer.raw
         self.number: int = _words[_LAYOUT.number if _LAYOUT.current is None else _LAYOUT.current]
         self.arguments: list[int] = [_words[index] for index in _LAYOUT.arguments]
+        #: It is valid only if the kernel has executed the call.
+        self.result: int = _words[_LAYOUT.result]
         self.ip: int = _words[_LAYOUT.ip]
         self.sp: int = _words[_LAYOUT.sp]
 
@@ -100,8 +104,65 @@ class Registers:
     def _store(self, current: int) -> None:
         """Write the buffer to the thread, with `current` as the number of the call in progress."""
         if _LAYOUT.current is None:
-            _current.value = current
-            ptrace.request(ptrace.SETREGSET, self._tid, _NT_ARM_SYSTEM_CALL, _CALL_NUMBER_IOVEC)
+            _set_arm_call(self._tid, current)
         else:
             _words[_LAYOUT.current] = current
         ptrace.request(ptrace.SETREGSET, self._tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
+
+
+class LeftCalls:
+    """Finds the system call that a thread has just left when it stops for a signal. Methods raise OSError.
+
+    x86-64 keeps the call in the registers. aarch64 has by then cleared its number and overwritten its first argument.
+    """
+
+    def __init__(self, numbers: Collection[int]) -> None:
+        self._numbers = numbers
+        #: On aarch64, each thread's last settled call.
+        self._settled: dict[int, Registers] = {}
+
+    def find(self, tid: int) -> Registers | None:
+        """Return the call, if it is one of `numbers` and has not been settled."""
+        call = Registers(tid)
+        if call.number not in self._numbers:
+            return None
+        if _LAYOUT.current is not None:
+            return call
+        if (first := _arm_first_argument(tid, call)) is None:
+            return None
+        call.arguments[0] = first
+        # The return from a handler looks like the end of the call that it interrupted, but with another first argument.
+        last = self._settled.get(tid)
+        if last is not None and (last.ip, last.sp) == (call.ip, call.sp) and last.arguments[0] != first:
+            return None
+        return call
+
+    def settle(self, tid: int, call: Registers, result: int) -> None:
+        """Make the call return `result`, and hide it from `find` when further signals follow."""
+        call.finish(result)
+        if _LAYOUT.current is None:
+            _set_arm_call(tid, _SETTLED)
+            self._settled[tid] = call
+
+    def forget(self, tid: int) -> None:
+        self._settled.pop(tid, None)
+
+
+def _arm_first_argument(tid: int, call: Registers) -> int | None:
+    """Return the first argument of the call that the thread has just left, or None if there is no such call."""
+    ptrace.request(ptrace.GETREGSET, tid, _NT_ARM_SYSTEM_CALL, _CALL_NUMBER_IOVEC)
+    try:
+        if _current.value == _SETTLED or procmem.read(tid, call.ip - len(_SVC), len(_SVC)) != _SVC:
+            return None
+    except OSError:
+        return None
+    # The kernel has a copy (orig_x0), which only /proc shows, and only while the thread has a call number.
+    _set_arm_call(tid, call.number)
+    shown = procfs.blocked_syscall(tid)
+    _set_arm_call(tid, NO_CALL)
+    return None if shown is None else ctypes.c_int64(shown.arguments[0]).value
+
+
+def _set_arm_call(tid: int, number: int) -> None:
+    _current.value = number
+    ptrace.request(ptrace.SETREGSET, tid, _NT_ARM_SYSTEM_CALL, _CALL_NUMBER_IOVEC)

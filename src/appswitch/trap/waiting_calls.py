@@ -162,6 +162,7 @@ class PendingCalls:
             slot = self._free.pop()
             self._slots[slot] = program.number << 32 | call.tid
         waiting = self.by_thread[call.tid] = WaitingCall(program, call, self, slot)
+        program.generator.mark_waiting(call)
         return waiting
 
     def forget_program(self, program: TrappedProgram) -> None:

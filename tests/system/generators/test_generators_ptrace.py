@@ -119,6 +119,29 @@ def test_a_program_dies_with_its_tracer_and_that_is_reported(switch: GeneratorSw
 
 
 @one_mode
+@pytest.mark.parametrize("is_stalled", [False, True], ids=["slow", "stalled"])
+def test_a_late_answer_lets_no_signal_fail_a_call(switch: GeneratorSwitch, own_actor: Actors, is_stalled: bool) -> None:
+    """The handler runs after the call, or before its restart if the worker takes long."""
+    program = own_actor("self")
+    program("import signal; listener = listen(80); sock = socket(); sock.setblocking(False)")
+    program("signal.signal(signal.SIGUSR1, lambda *_: None) and None")
+    program("address = b'\\2\\0\\0P' + inet_aton(gethostbyname('self')) + bytes(8)")
+    task = Path(f"/proc/{program.pid}")
+    os.kill(worker := pid_of(switch, "worker-0"), signal.SIGSTOP)
+    try:
+        program.begin("libc.connect(sock.fileno(), address, 16) and errno.errorcode[ctypes.get_errno()]")
+        calls = [f"{NUMBERS[name]} " for name in (["ppoll"] if is_stalled else ["connect", "ppoll"])]
+        wait_until(lambda: (task / "syscall").read_text().startswith(tuple(calls)), lambda: "the call")
+        os.kill(program.pid, signal.SIGUSR1)
+        if is_stalled:
+            wait_until(lambda: f"ShdPnd:\t{0:016}" in (task / "status").read_text(), lambda: "the handler")
+    finally:
+        os.kill(worker, signal.SIGCONT)
+    assert program.end() == "EINPROGRESS"
+    assert program("take(listener) and events(listener, timeout=0)") == 0
+
+
+@one_mode
 def test_a_stuck_tracer_stalls_no_other_program(switch: GeneratorSwitch, own_actor: Actors) -> None:
     """The worker has to hand connections to a program whose tracer is stopped. None of them is lost."""
     stuck, client = own_actor("stuck"), own_actor("self")

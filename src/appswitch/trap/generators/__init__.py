@@ -35,6 +35,9 @@ class Generator(Protocol):
     def proceed(self, call: Call) -> bool:
         """Let the kernel execute the call. Returns False if the call is gone."""
 
+    def mark_waiting(self, call: Call) -> None:
+        """Report that the call has begun, and now waits for an event. From now on a signal may interrupt it."""
+
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""
 

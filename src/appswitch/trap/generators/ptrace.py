@@ -85,6 +85,10 @@ class PtraceGenerator:
     def proceed(self, call: Call) -> bool:
         return self._answer(protocol.PROCEED, call, 0)
 
+    def mark_waiting(self, call: Call) -> None:
+        if self.valid(call):
+            self._request(protocol.UNAWAITED, call.id, protocol.WAITING_SERIAL)
+
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         self._install(protocol.REPLACE, call, ours, number, cloexec)
 

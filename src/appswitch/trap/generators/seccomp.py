@@ -35,6 +35,9 @@ class SeccompGenerator:
     def proceed(self, call: Call) -> bool:
         return seccomp.proceed(self.fd, call.id)
 
+    def mark_waiting(self, call: Call) -> None:
+        pass  # the kernel lets signals interrupt the call from its start
+
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         seccomp.replace_fd(self.fd, call.id, ours, number, cloexec)
 

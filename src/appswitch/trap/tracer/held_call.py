@@ -9,12 +9,12 @@ from collections.abc import Sequence
 from contextlib import suppress
 
 from appswitch.launch.ptrace_filter import PROCEED_MARK
-from appswitch.linux import ptrace, registers
+from appswitch.linux import procfs, ptrace, registers
 from appswitch.linux.arch import NR
 from appswitch.linux.registers import Registers
+from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR
 from appswitch.trap.tracer.stops import Stops
 
-_ERESTARTSYS = 512
 _ALL_SIGNALS = (1 << 64) - 1
 #: With this number of descriptors, ppoll(2) fails immediately.
 _TOO_MANY = -1
@@ -29,6 +29,10 @@ class HeldCall:
         #: The id by which a worker refers to the call.
         self.id = 0
         self.parked = False
+        #: The call's result if a signal interrupts it.
+        self.interruption = -ERESTARTNOINTR
+        #: The timer that will park it.
+        self.timer = 0
         #: Whether the thread has exited or executed another program. Its id may belong to another process by now.
         self.gone = False
         #: The serial number and the result of the last request that has failed.
@@ -36,16 +40,18 @@ class HeldCall:
         #: The thread's own signal mask, while ours replaces it.
         self._mask: int | None = None
         self._missed_stop = False
+        #: The mask of the signals that the thread may take, without effect, on its way to the next call.
+        self._discarded = 0
 
     def answer(self, result: int) -> None:
         self._wake()
         self.registers.finish(result)
         self._resume(ptrace.CONT)
 
-    def proceed(self) -> bool:
+    def proceed(self, *, stop_at_exit: bool) -> bool:
         """Let the kernel execute the call. Return True if it is repeated with PROCEED_MARK, to pass the filter."""
         if self._entering:
-            self._resume(ptrace.CONT)
+            self._resume(ptrace.SYSCALL if stop_at_exit else ptrace.CONT)
             return False
         self._enter(self.registers.number, [*self.registers.arguments[:-1], PROCEED_MARK])
         self._resume(ptrace.SYSCALL)
@@ -58,12 +64,24 @@ class HeldCall:
         self._entering, self.parked = False, True
         self._resume(ptrace.SYSCALL)
 
+    def park_again(self) -> bool:
+        """Put a woken thread back to sleep if it would not have been woken without a tracer, and return whether so."""
+        self.parked = False
+        signals = procfs.signal_masks(self.tid)
+        if signals.deliverable & ~signals.ignored:
+            return False
+        self._discarded = signals.deliverable
+        self._execute_nothing()
+        if self._missed_stop:
+            return False
+        self.park()
+        return True
+
     def interrupt(self) -> None:
         """End a parked call after a signal. The kernel chooses between EINTR and a restart, as it does natively."""
         if self._mask is not None:  # other calls were executed since, so the first argument must be set again
-            with suppress(OSError):
-                self.execute(NR.ppoll, self.registers.arguments[0], _TOO_MANY, 0, 0, 0)
-        self.registers.finish(-_ERESTARTSYS, restartable=True)
+            self._execute_nothing()
+        self.registers.finish(self.interruption, restartable=self.interruption != -errno.EINTR)
         self._missed_stop = True  # the kernel must process that code even if another thread has taken the signal
         self._resume(ptrace.CONT)
 
@@ -77,6 +95,11 @@ class HeldCall:
             raise OSError(-result, os.strerror(-result))
         return result
 
+    def _execute_nothing(self) -> None:
+        """Make the thread execute a call that has no effect, and the same first argument as its own."""
+        with suppress(OSError):
+            self.execute(NR.ppoll, self.registers.arguments[0], _TOO_MANY, 0, 0, 0)
+
     def _enter(self, number: int, arguments: Sequence[int]) -> None:
         """Advance the thread to the entry of this system call."""
         if self.gone:
@@ -84,7 +107,7 @@ class HeldCall:
         self._wake()
         if self._mask is None:  # no signal handler may run with our register values
             self._mask = ptrace.signal_mask(self.tid)
-            ptrace.set_signal_mask(self.tid, _ALL_SIGNALS)
+            ptrace.set_signal_mask(self.tid, _ALL_SIGNALS & ~self._discarded)
         if self._entering:
             self.registers.substitute(number, arguments)
         else:
@@ -100,15 +123,19 @@ class HeldCall:
 
     def _await_syscall_stop(self, *, will_resume: bool) -> None:
         while (code := self._stops.next_of(self.tid, will_resume=will_resume)) != ptrace.SYSCALL_STOP:
-            # SIGSTOP cannot be blocked. The process stops now, and this thread follows when it is resumed.
             event, number = divmod(code, 256)  # the PTRACE_EVENT_* or 0, and the signal
+            if not event and self._discarded >> number - 1 & 1:
+                ptrace.set_signal_mask(self.tid, _ALL_SIGNALS)  # or a stream of them would keep the tracer here
+                ptrace.request(ptrace.SYSCALL, self.tid)
+                continue
+            # SIGSTOP cannot be blocked. The process stops now, and this thread follows when it is resumed.
             self._missed_stop |= number != signal.SIGTRAP
             ptrace.request(ptrace.SYSCALL, self.tid, 0, 0 if event else number)
 
     def _resume(self, how: int) -> None:
         if self._mask is not None:
             ptrace.set_signal_mask(self.tid, self._mask)
-            self._mask = None
+            self._mask, self._discarded = None, 0
         if self._missed_stop:
             ptrace.request(ptrace.INTERRUPT, self.tid)
         ptrace.request(how, self.tid)

@@ -12,16 +12,19 @@ import os
 import select
 import signal
 import socket
-import time
 from collections import deque
 from contextlib import suppress
+from functools import partial
 
 from appswitch.channel import tracer_protocol as protocol
 from appswitch.launch.ptrace_filter import SIGNAL_DATA
 from appswitch.linux import arch, libc, ptrace, registers, signalfd
 from appswitch.linux.fd_passing import receive_with_fds
+from appswitch.linux.timers import Timers
 from appswitch.trap.tracer import injection
+from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, interruption_of
 from appswitch.trap.tracer.held_call import HeldCall
+from appswitch.trap.tracer.restarts import Restarts
 from appswitch.trap.tracer.stops import Stops
 
 # EXITKILL: a program without its tracer could attach one of its own, and let its calls through.
@@ -34,8 +37,10 @@ _OPTIONS = (
     | ptrace.O_TRACESECCOMP
     | ptrace.O_EXITKILL
 )
-#: Seconds for which a thread stays stopped without an answer. Its signals are delayed by at most that.
+#: Seconds for which a thread stays stopped once its blocking connect() or accept() has begun to wait.
 _PARK_AFTER = 0.005
+#: The same for any other call. Its signals wait for the answer, as they do natively, unless that takes longer.
+_STALLED_AFTER = 1.0
 #: The maximum number of stops that are handled before the worker's requests.
 _MAX_STOPS_PER_TURN = 64
 _PR_GET_SECUREBITS, _SECBIT_NO_SETUID_FIXUP = 27, 4
@@ -108,8 +113,8 @@ class Tracer:
         self._stops, self._calls = Stops(self._on_gone), OpenCalls()
         #: The calls that have not been sent to the worker yet.
         self._unsent: deque[HeldCall] = deque()
-        #: The time at which to park each stopped call, earliest first.
-        self._park_at: dict[HeldCall, float] = {}
+        self._timers = Timers()
+        self._restarts = Restarts(self._timers)
         #: The real last argument of each thread that repeats its call with PROCEED_MARK, which the filter lets pass.
         self._marked: dict[int, int] = {}
         self._children = signalfd.block_all(signal.SIGCHLD)
@@ -123,15 +128,13 @@ class Tracer:
         """Serve until the program's last thread has exited."""
         with suppress(ChildProcessError):
             while True:
-                self._park_overdue()
+                self._timers.run_timers(self._timers.now())
                 busy = self._handle_stops()
                 self._send_calls()
                 self._wait(0 if busy else self._timeout())
 
     def _timeout(self) -> float | None:
-        if self._park_at:
-            return max(0.0, next(iter(self._park_at.values())) - time.monotonic())
-        return _PARK_AFTER if self._unsent else None
+        return _PARK_AFTER if self._unsent else self._timers.next_timeout()
 
     def _wait(self, timeout: float | None) -> None:
         for fd, _ in self._poll.poll(None if timeout is None else 1000 * timeout):
@@ -160,51 +163,74 @@ class Tracer:
                 self._hold(HeldCall(tid, self._stops, entering=True))
         elif (call := self._calls.by_thread.get(tid)) is not None:
             self._on_interruption(call)
-        elif code == ptrace.SYSCALL_STOP and tid in self._marked:
-            registers.set_last_argument(tid, self._marked.pop(tid))
-            ptrace.request(ptrace.CONT, tid)
+        elif code == ptrace.SYSCALL_STOP:
+            self._on_syscall(tid)
         elif code == signal.SIGSYS and ptrace.seccomp_data(tid) == SIGNAL_DATA:
             self._hold(HeldCall(tid, self._stops, entering=False))
+        elif event in (0, ptrace.EVENT_STOP) and self._restarts.on_signal(tid, number, is_event=bool(event)):
+            pass
         elif event == ptrace.EVENT_STOP and number != signal.SIGTRAP:
             ptrace.request(ptrace.LISTEN, tid)  # job control: it stays stopped until SIGCONT
         else:
             ptrace.request(ptrace.CONT, tid, 0, 0 if event else number)
 
+    def _on_syscall(self, tid: int) -> None:
+        if tid in self._marked:
+            registers.set_last_argument(tid, self._marked.pop(tid))
+        if tid in self._restarts:
+            self._restarts.on_syscall(tid)
+        else:
+            ptrace.request(ptrace.CONT, tid)
+
     def _hold(self, call: HeldCall) -> None:
         if not self._linked:
-            call.answer(-errno.ENOSYS)  # as the kernel does when a seccomp listener is closed
+            self._finish(call, -errno.ENOSYS)  # as the kernel does when a seccomp listener is closed
         elif self._calls.add(call):
             self._unsent.append(call)
-            self._park_at[call] = time.monotonic() + _PARK_AFTER
+            self._park_later(call)
         else:
-            call.answer(-errno.ENOBUFS)
+            self._finish(call, -errno.ENOBUFS)
 
     def _on_interruption(self, call: HeldCall) -> None:
         """Handle a signal that has woken a parked call. An answer that is already on its way still wins."""
-        call.parked = False
+        if call.park_again():
+            return
         self._calls.withdraw(call)
         while self._linked and self._requests.poll(0):
             self._on_request()
         if call.id in self._calls.by_id:
             self._release(call)
+            self._restarts.cancel(call.tid)
             call.interrupt()
 
     def _on_gone(self, tid: int) -> None:
         self._marked.pop(tid, None)
+        self._restarts.forget(tid)
         if (call := self._calls.by_thread.get(tid)) is not None:
             call.gone = True
             self._release(call)
 
     def _release(self, call: HeldCall) -> None:
         self._calls.remove(call)
-        self._park_at.pop(call, None)
+        self._timers.cancel(call.timer)
 
-    def _park_overdue(self) -> None:
-        now = time.monotonic()
-        while self._park_at and self._park_at[call := next(iter(self._park_at))] <= now:
-            del self._park_at[call]
-            with suppress(ProcessLookupError):
-                call.park()
+    def _park_later(self, call: HeldCall) -> None:
+        self._timers.cancel(call.timer)
+        delay = _STALLED_AFTER if call.interruption == -ERESTARTNOINTR else _PARK_AFTER
+        call.timer = self._timers.call_later(delay, partial(self._park, call))
+
+    def _park(self, call: HeldCall) -> None:
+        if call.interruption == -ERESTARTNOINTR:  # a blocking call must be interruptible even if its worker is stuck
+            call.interruption = interruption_of(call.tid, call.registers)
+        with suppress(ProcessLookupError):
+            call.park()
+
+    def _on_waiting(self, call: HeldCall) -> None:
+        """Let signals reach a call that the worker has left waiting, if they would do so natively."""
+        if call.interruption == -ERESTARTNOINTR and not call.parked:
+            call.interruption = interruption_of(call.tid, call.registers)
+            if call.interruption != -ERESTARTNOINTR:
+                self._park_later(call)
 
     # the worker -------------------------------------------------------------------------------------
 
@@ -239,6 +265,8 @@ class Tracer:
                 self._unsent.append(call)
             elif kind != protocol.UNAWAITED:  # ANSWER or PROCEED
                 self._finish(call, value if kind == protocol.ANSWER else None)
+            elif serial == protocol.WAITING_SERIAL:
+                self._on_waiting(call)
             elif call.failure is not None and call.failure[0] == serial:
                 self._finish(call, call.failure[1])  # the worker did not wait for this installation, and it failed
         finally:
@@ -266,8 +294,9 @@ class Tracer:
             return
         with suppress(ProcessLookupError):
             if result is not None:
+                self._restarts.cancel(call.tid)
                 call.answer(result)
-            elif call.proceed():
+            elif call.proceed(stop_at_exit=call.tid in self._restarts):
                 self._marked[call.tid] = call.registers.arguments[-1]
         self._release(call)
 
@@ -285,7 +314,7 @@ class Tracer:
             if target is None and result >= 0:
                 self._finish(call, result)
             elif not call.gone and not call.parked:
-                self._park_at.setdefault(call, time.monotonic() + _PARK_AFTER)
+                self._park_later(call)
         if self._results is not None:
             with suppress(OSError):  # the worker has died, or has not read earlier results
                 self._results.send(protocol.RESULT.pack(serial, result), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)

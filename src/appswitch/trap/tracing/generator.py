@@ -60,7 +60,7 @@ class TracingGenerator:
         self._program = program
         self._inner = inner = program.generator
         self.fd, self.has_unanswered = inner.fd, inner.has_unanswered
-        self.valid, self.replace = inner.valid, inner.replace
+        self.valid, self.replace, self.mark_waiting = inner.valid, inner.replace, inner.mark_waiting
         self._worker = worker
         self._sink = sink
         self._open: dict[int, _OpenCall] = {}

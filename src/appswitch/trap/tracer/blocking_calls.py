@@ -1,0 +1,171 @@
+"""Describes the system calls that a signal can cut short: their timeouts, and what is left of a partial transfer.
+
+signal(7) lists the calls that fail with EINTR even if no handler runs. The kernel restarts all others by itself.
+"""
+
+from __future__ import annotations
+
+import errno
+import math
+import os
+import select
+import socket
+import stat
+import struct
+import time
+from collections import deque
+from contextlib import AbstractContextManager, suppress
+from socket import SO_RCVTIMEO, SO_SNDTIMEO, SOL_SOCKET
+from typing import NamedTuple
+
+from appswitch.linux import libc, pidfd, procmem
+from appswitch.linux.arch import NR, NUMBERS
+from appswitch.linux.registers import Registers
+from appswitch.linux.view import view
+from appswitch.trap.calls.listen import MIN_TIMEOUT
+from appswitch.trap.program import as_int
+from appswitch.trap.waiting_calls import deadline_of
+
+#: Results that only the kernel sees. After a handler, it restarts the call if that has SA_RESTART, or in any case.
+ERESTARTSYS, ERESTARTNOINTR = 512, 513
+
+_NAMES = {number: name for name, number in NUMBERS.items()}
+#: Calls that wait for an event: the index of the timeout among their arguments, and their result when it expires.
+_WAITS = {
+    "epoll_wait": (3, 0),
+    "epoll_pwait": (3, 0),
+    "epoll_pwait2": (3, 0),
+    "io_getevents": (4, 0),
+    "rt_sigtimedwait": (2, -errno.EAGAIN),
+    "semtimedop": (3, -errno.EAGAIN),
+    "semop": (None, 0),
+}
+_IN_MILLISECONDS = ("epoll_wait", "epoll_pwait")
+_RECEIVING = ("read", "readv", "preadv2", "recvfrom", "recvmsg", "recvmmsg", "accept", "accept4")
+_SENDING = ("write", "writev", "pwritev2", "sendto", "sendmsg", "sendmmsg", "sendfile", "connect")
+#: Calls that can wait for a socket: the index of each argument that may be the socket, and the option with its timeout.
+_SOCKETS = {
+    **dict.fromkeys(_RECEIVING, ((0, SO_RCVTIMEO),)),
+    **dict.fromkeys(_SENDING, ((0, SO_SNDTIMEO),)),
+    "splice": ((0, SO_RCVTIMEO), (2, SO_SNDTIMEO)),
+}
+#: The numbers of all calls that a signal can cut short.
+INTERRUPTIBLE = frozenset(NUMBERS[name] for name in (*_WAITS, *_SOCKETS) if name in NUMBERS)
+
+#: With these flags, several calls have the same effect as one.
+_DIVISIBLE_FLAGS = int(socket.MSG_WAITALL | socket.MSG_NOSIGNAL | socket.MSG_MORE | socket.MSG_CMSG_CLOEXEC)
+_TIMESPEC, _IOVEC = struct.Struct("=qq"), struct.Struct("=QQ")
+_MSGHDR = struct.Struct("=16xQQQ")  # msg_iov, msg_iovlen, msg_control
+_IOV_MAX = 1024
+
+
+class CallTimeout(NamedTuple):
+    """The monotonic time at which a call ends, and its result then."""
+
+    deadline: float
+    result: int
+
+
+class Transfer(NamedTuple):
+    """A system call that transfers `size` bytes at `address`, or from the descriptor `source` if it is sendfile()."""
+
+    number: int
+    fd: int
+    address: int
+    size: int
+    flags: int = 0
+    source: int = -1
+
+    @property
+    def arguments(self) -> tuple[int, ...]:
+        if self.number == NR.sendfile:  # `address` is that of the offset, which the kernel advances
+            return self.fd, self.source, self.address, self.size
+        return self.fd, self.address, self.size, self.flags, 0, 0
+
+    def after(self, count: int) -> Transfer:
+        """Return the call that remains when `count` bytes have been transferred."""
+        address = self.address if self.number == NR.sendfile else self.address + count
+        return self._replace(address=address, size=self.size - count)
+
+
+def interruption_of(tid: int, call: Registers) -> int:
+    """Return the result that the kernel would give a trapped call if a signal arrived while it waits."""
+    if call.number in (NR.connect, NR.accept, NR.accept4):
+        option = SO_SNDTIMEO if call.number == NR.connect else SO_RCVTIMEO
+        with suppress(OSError), _copy(tid, call.arguments[0]) as fd:
+            if os.get_blocking(fd):
+                timeout = view(fd).getsockopt(SOL_SOCKET, option, len(MIN_TIMEOUT))
+                return -errno.EINTR if any(timeout) and timeout != MIN_TIMEOUT else -ERESTARTSYS
+    return -ERESTARTNOINTR
+
+
+def timeout_of(tid: int, call: Registers) -> CallTimeout | None:
+    """Return the timeout of a call as if it began now, or None if it is no wait and has no socket. Raises OSError."""
+    name = _NAMES[call.number]
+    if name in _WAITS:
+        index, result = _WAITS[name]
+        argument = 0 if index is None else call.arguments[index]
+        if name in _IN_MILLISECONDS:
+            seconds = math.inf if as_int(argument) < 0 else as_int(argument) / 1e3
+        elif argument:
+            whole, nanoseconds = _TIMESPEC.unpack(procmem.read(tid, argument, _TIMESPEC.size))
+            seconds = whole + nanoseconds / 1e9
+        else:
+            seconds = math.inf
+        return CallTimeout(time.monotonic() + seconds, result)
+    deadlines = []
+    for index, option in _SOCKETS[name]:
+        with _copy(tid, call.arguments[index]) as fd:
+            if stat.S_ISSOCK(os.fstat(fd).st_mode):
+                deadlines.append(deadline_of(view(fd), option))
+    return CallTimeout(min(deadlines), -errno.EAGAIN) if deadlines else None
+
+
+def parts_of(tid: int, call: Registers) -> deque[Transfer]:
+    """Return a call for each buffer of a call that waits until it has transferred all of them. Raises OSError."""
+    name, (fd, address, size, fourth, *_) = _NAMES[call.number], call.arguments
+    if name == "sendfile":
+        return deque([Transfer(call.number, fd, size, fourth, source=address)])
+    control = 0
+    if name in ("write", "writev"):
+        number, flags = NR.write, 0
+    elif name in ("sendto", "recvfrom"):
+        number, flags = call.number, as_int(fourth)
+    elif name in ("sendmsg", "recvmsg"):
+        number, flags = NR.sendto if name == "sendmsg" else NR.recvfrom, as_int(size)
+        address, size, control = _MSGHDR.unpack(procmem.read(tid, address, _MSGHDR.size))
+    else:
+        return deque()
+    # Ancillary data is sent with the first byte, but may be received with any.
+    if flags & ~_DIVISIBLE_FLAGS or (number == NR.recvfrom and (control or not flags & socket.MSG_WAITALL)):
+        return deque()
+    buffers = [(address, size)]
+    if name in ("writev", "sendmsg", "recvmsg"):
+        entries = range(address, address + _IOVEC.size * min(size, _IOV_MAX), _IOVEC.size)
+        buffers = [_IOVEC.unpack(procmem.read(tid, entry, _IOVEC.size)) for entry in entries]
+    return deque(Transfer(number, fd, start, length, flags) for start, length in buffers if length > 0)
+
+
+def can_continue(tid: int, part: Transfer) -> bool:
+    """Return whether the kernel would go on with a transfer: on a blocking stream, pipe or terminal without an error.
+
+    Another call would consume the error, or raise a SIGPIPE.
+    """
+    with suppress(OSError), _copy(tid, part.fd) as fd:
+        mode = os.fstat(fd).st_mode
+        if stat.S_ISSOCK(mode):
+            waits = view(fd).getsockopt(SOL_SOCKET, socket.SO_TYPE) == socket.SOCK_STREAM
+        else:
+            waits = part.number == NR.write and (stat.S_ISFIFO(mode) or os.isatty(fd))
+        poll = select.poll()
+        poll.register(fd, 0)
+        failed = select.POLLERR if part.number == NR.recvfrom else select.POLLERR | select.POLLHUP
+        return waits and os.get_blocking(fd) and not any(events & failed for _, events in poll.poll(0))
+    return False
+
+
+def _copy(tid: int, argument: int) -> AbstractContextManager[int]:
+    """Borrow a duplicate of the thread's descriptor. Raises OSError."""
+    if (fd := pidfd.copy_of(tid, as_int(argument))) < 0:
+        raise OSError(errno.EBADF, os.strerror(errno.EBADF))
+    return libc.closing_fd(fd)
