@@ -143,6 +143,7 @@ class AttachProgram(Message, op="attach_program"):
     engine: Fd | None  # a sock_diag socket in the namespace that the container engine made
     hooks: Sequence[Fd] = ()  # BPF objects; only with `--generator kernel`, as is `fallback`
     fallback: Fd | None = None
+    tcp_tables: Sequence[Fd] = ()  # the files that such a program sees as /proc/net/tcp and tcp6
 
 
 class OpenPorts(Message, op="open_ports"):

@@ -66,7 +66,8 @@ def main(values: Values) -> int:
             runner_fds = [runner.fd] if runner else []
             attach = partial(_confine_and_attach, switch, registration, spec, values.one("--trace"), runner_fds)
             if spec.generator == _KERNEL:
-                attach(partial(_confine_for_kernel, stack, user))  # needs root, so it precedes the change of user
+                # This needs root, so it precedes the change of user.
+                attach(partial(_confine_for_kernel, stack, user, environment))
             if user is not None:
                 environment = _become_user(user, environment)
                 path = confine.find_program(argv[0], os.environ)  # search again, with the new user's permissions
@@ -172,10 +173,13 @@ def _confine_and_attach(
     switch.request(AttachDescriptors(device=handover.device, fds=counts), handover.fds + trace_fds + runner_fds)
 
 
-def _confine_for_kernel(stack: ExitStack, user: UserAccount | None, plan: NamespacePlan) -> confine.Handover:
-    """Confine this process for the kernel generator. `stack` cleans up if the start fails."""
-    from appswitch.launch import kernel_generator
+def _confine_for_kernel(
+    stack: ExitStack, user: UserAccount | None, environment: dict[bytes, bytes], plan: NamespacePlan
+) -> confine.Handover:
+    """Confine this process for the kernel generator, and extend `environment`. `stack` cleans up if the start fails."""
+    from appswitch.launch import kernel_generator, network_files
 
+    environment.update(network_files.ENVIRONMENT | environment)
     return stack.enter_context(kernel_generator.confined(plan, user.uid if user else 0))
 
 

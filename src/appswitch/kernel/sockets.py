@@ -67,7 +67,7 @@ def _sockets(table_directory: str) -> Iterator[tuple[sock_diag.SocketWithStorage
         return
     try:
         with sock_diag.open_socket() as netlink:
-            stored = sock_diag.tcp_storage(netlink, storage)
+            stored = list(sock_diag.tcp_storage(netlink, storage))
     finally:
         os.close(storage)
     yield from ((sock, SocketState.unpack(sock.value)) for sock in stored)

@@ -121,6 +121,8 @@ def _find_program_process() -> int:
 
 
 def _program_key(pid: int) -> tuple[int, int]:
-    """Return a key that all processes of one program share: their network namespace and control group."""
+    """Return a key that all processes of one program share: their control group, or else network namespace."""
+    if group := program_cgroup.of_group(pid):
+        return 0, group
     # This inode is unique to a network namespace. Unlike ns/net, it is visible for a process that is not dumpable.
-    return os.stat(f"/proc/{pid}/net/dev").st_ino, program_cgroup.of_group(pid)
+    return os.stat(f"/proc/{pid}/net/dev").st_ino, 0

@@ -13,7 +13,7 @@ import socket
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 
-from appswitch.launch import confine, filter, host_files, namespace_setup
+from appswitch.launch import confine, filter, host_files, namespace_setup, network_files
 from appswitch.launch.confine import Handover, LaunchError
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import libc, namespace, procfs, program_cgroup, seccomp
@@ -41,6 +41,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 diags = confine.diag_sockets()
                 namespace_inode = procfs.network_namespace(os.getpid())
                 _pin_namespace(plan.private_dir)
+                network_files.install(plan.private_dir)
                 libc.call("setns", host.fileno(), filter.CLONE_NEWNET)
             with suppress(FileNotFoundError):
                 host_files.set_owner(plan.private_dir, uid)

@@ -12,16 +12,19 @@ import os
 import socket
 import struct
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
 
 from appswitch.linux import features, libc, procfs
 from appswitch.linux.capabilities import NET_BIND_SERVICE, SIOCGSKNS
 
 _CLONE_NEWNS, _CLONE_NEWUTS, _CLONE_NEWUSER, _CLONE_NEWNET = 0x00020000, 0x04000000, 0x10000000, 0x40000000
-_MS_NOSUID, _MS_NODEV, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x4000, 0x80000
+_MS_NOSUID, _MS_NODEV, _MS_BIND, _MS_REC, _MS_SLAVE = 0x2, 0x4, 0x1000, 0x4000, 0x80000
+_MNT_DETACH = 0x2
 # The new mount API. Its numbers are the same on all architectures; glibc has wrappers only since 2.36.
 _OPEN_TREE, _MOVE_MOUNT, _MOUNT_SETATTR = 428, 429, 442
 _OPEN_TREE_CLONE, _MOVE_MOUNT_F_EMPTY_PATH, _MOUNT_ATTR_RDONLY = 0x1, 0x4, 0x1
-_AT_FDCWD, _AT_EMPTY_PATH = -100, 0x1000
+_AT_FDCWD, _AT_SYMLINK_NOFOLLOW, _AT_EMPTY_PATH = -100, 0x100, 0x1000
 _CAPABILITY_VERSION_3, _PR_CAP_AMBIENT, _PR_CAP_AMBIENT_RAISE = 0x20080522, 47, 2
 
 APPARMOR_RESTRICTION = "kernel.apparmor_restrict_unprivileged_userns"
@@ -107,13 +110,15 @@ def _make_mounts_slave() -> None:
             os.close(fd)
 
 
-def mount_over(target: str, source: str) -> None:
+def mount_over(target: str, source: str, *, follow: bool = True) -> None:
     """Bind-mount the file `source` read-only over `target` in this mount namespace.
 
     A symbolic link is itself covered, not followed: a mount on its target would vanish when the host replaces that.
+    Without `follow`, the same holds for `source`.
     """
     attributes = _MOUNT_ATTR_RDONLY.to_bytes(8, sys.byteorder) + bytes(24)  # struct mount_attr
-    tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), _OPEN_TREE_CLONE | os.O_CLOEXEC)
+    flags = _OPEN_TREE_CLONE | os.O_CLOEXEC | (0 if follow else _AT_SYMLINK_NOFOLLOW)
+    tree = libc.syscall(_OPEN_TREE, _AT_FDCWD, os.fsencode(source), flags)
     with libc.closing_fd(tree):
         libc.syscall(_MOUNT_SETATTR, tree, b"", _AT_EMPTY_PATH, attributes, len(attributes))
         libc.syscall(_MOVE_MOUNT, tree, b"", _AT_FDCWD, os.fsencode(target), _MOVE_MOUNT_F_EMPTY_PATH)
@@ -125,6 +130,21 @@ def mount_tmpfs(directory: str) -> None:
     It is never unmounted, which would cost a millisecond. It has no size, so that df(1) does not list it.
     """
     libc.call("mount", b"none", os.fsencode(directory), b"tmpfs", _MS_NOSUID | _MS_NODEV, b"mode=755,size=0")
+
+
+def mount_tree(target: str, source: str) -> None:
+    """Bind-mount the directory `source`, with all mounts below it, over `target`."""
+    libc.call("mount", os.fsencode(source), os.fsencode(target), None, _MS_BIND | _MS_REC, None)
+
+
+@contextmanager
+def temporary_sysfs(directory: str) -> Iterator[None]:
+    """Mount a sysfs over `directory` for the block. It lists the devices of the current network namespace."""
+    libc.call("mount", b"sysfs", os.fsencode(directory), b"sysfs", _MS_NOSUID | _MS_NODEV, None)
+    try:
+        yield
+    finally:
+        libc.call("umount2", os.fsencode(directory), _MNT_DETACH)
 
 
 def explain(error_number: int, user: bool, sysctls: dict[str, str]) -> str:

@@ -9,6 +9,7 @@ import errno
 import os
 import socket
 import struct
+from collections.abc import Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -38,7 +39,7 @@ _ANY_COOKIE = b"\xff" * 8
 _UNIX_INODE, _UNIX_COOKIE, _UNIX_QUEUE = slice(4, 8), slice(8, 16), slice(20, 24)
 #: Fields of struct inet_diag_msg, which starts with the family and the state. The inode is 0 without an owner.
 _PORT, _PEER_PORT, _PEER_ADDRESS, _INTERFACE = slice(4, 6), slice(6, 8), slice(24, 40), slice(40, 44)
-_COOKIE, _UNREAD, _UID, _INODE = slice(44, 52), slice(56, 60), slice(64, 68), slice(68, 72)
+_COOKIE, _UNREAD, _UNSENT, _UID, _INODE = slice(44, 52), slice(56, 60), slice(60, 64), slice(64, 68), slice(68, 72)
 _UNIX_ANSWER_SIZE, _INET_ANSWER_SIZE = 16, 72
 
 
@@ -158,26 +159,33 @@ class SocketWithStorage(NamedTuple):
     cookie: int
     family: int
     inode: int
-    is_unfinished: bool
-    has_unread_data: bool
+    state: int
+    receive_queue: int
+    send_queue: int
+    uid: int
     value: bytes
 
+    @property
+    def is_unfinished(self) -> bool:
+        return bool(1 << self.state & _UNFINISHED)
 
-def tcp_storage(netlink: socket.socket, storage: int) -> list[SocketWithStorage]:
-    """Return the sockets that have a value in the BPF map with the descriptor `storage`. This needs root."""
+    @property
+    def has_unread_data(self) -> bool:
+        return self.receive_queue > (1 << self.state == _CLOSE_WAIT)  # a FIN counts as a byte
+
+
+def tcp_storage(netlink: socket.socket, storage: int) -> Iterator[SocketWithStorage]:
+    """Yield the sockets that have a value in the BPF map with the descriptor `storage`. This needs root."""
     map_request = frames.attribute(_REQUEST_MAP, struct.pack("=I", storage))
     storage_request = frames.attribute(_REQUEST_STORAGES | _NESTED, map_request)
-    sockets = []
     for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _ALL_STATES & ~_TIME_WAIT, storage_request):
         value = body[_INET_ANSWER_SIZE:]
         for kind in _PATH_TO_VALUE:
             inside = frames.attributes(value, 0)
             value = inside.get(kind) or inside.get(kind | _NESTED, b"")
         if value:
-            family, state, cookie, inode = body[0], 1 << body[1], _number(body, _COOKIE), _number(body, _INODE)
-            unread = _number(body, _UNREAD) - (state == _CLOSE_WAIT)  # a FIN counts as a byte
-            sockets.append(SocketWithStorage(cookie, family, inode, bool(state & _UNFINISHED), unread > 0, value))
-    return sockets
+            cookie, inode, unread, unsent, uid = (_number(body, at) for at in (_COOKIE, _INODE, _UNREAD, _UNSENT, _UID))
+            yield SocketWithStorage(cookie, body[0], inode, body[1], unread, unsent, uid, value)
 
 
 def _unix_sockets(netlink: socket.socket, states: int, show: int = 0) -> list[bytes]:

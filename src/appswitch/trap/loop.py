@@ -224,7 +224,7 @@ class WorkerLoop:
         self._worker.programs[program.number] = program
         self._idle.programs_changed()
         if message.fallback is not None:
-            self._kernel.attach(program, message.hooks, message.fallback)
+            self._kernel.attach(program, message.hooks, message.fallback, message.tcp_tables)
         if message.again:  # an earlier worker served this program
             self._recover(program)
         self._start_serving(program, message)

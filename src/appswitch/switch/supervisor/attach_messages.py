@@ -50,6 +50,7 @@ def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
         engine=_optional(entry, "engine") if entry.container else None,
         hooks=entry.fds.get("hooks", ()),
         fallback=_optional(entry, "fallback"),
+        tcp_tables=entry.fds.get("tcp_tables", ()),
     )
 
 

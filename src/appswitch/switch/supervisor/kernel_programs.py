@@ -15,6 +15,7 @@ from functools import partial
 from appswitch.channel import messages
 from appswitch.control.errors import SwitchError
 from appswitch.kernel import hooks
+from appswitch.launch import network_files
 from appswitch.linux import program_cgroup
 from appswitch.linux.view import view
 from appswitch.model.identity import Refusal
@@ -87,7 +88,7 @@ class KernelPrograms:
                 f"the kernel generator is not available ({error.strerror}): see `appswitch doctor`, or leave "
                 "--generator kernel out"
             ) from None
-        fds["hooks"] = hook_fds
+        fds["hooks"], fds["tcp_tables"] = hook_fds, network_files.open_tcp_tables(f"/proc/{entry.pid}/root")
 
     def start_if_wanted(self) -> None:
         if not self.is_wanted():

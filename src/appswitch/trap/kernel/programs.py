@@ -34,6 +34,7 @@ from appswitch.trap.kernel import inbound
 from appswitch.trap.kernel.bound_ports import BoundPorts, new_twin, twin_address
 from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
+from appswitch.trap.kernel.tcp_tables import TcpTables
 from appswitch.trap.namespaces import is_in_switch_namespace
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -58,6 +59,7 @@ class KernelCalls:
         self._hooks: dict[int, Hooks] = {}
         self._ports: dict[int, FallbackPort] = {}
         self.bound_ports: dict[int, BoundPorts] = {}
+        self._tcp_tables = TcpTables(worker)
         #: The listeners by real port.
         self._servers: dict[int, KernelListener] = {}
         self.handlers: dict[int, Handler] = {
@@ -68,11 +70,12 @@ class KernelCalls:
         }
         worker.compiled_maps.updated = self._sweep
 
-    def attach(self, program: TrappedProgram, fds: Sequence[int], fallback: int) -> None:
+    def attach(self, program: TrappedProgram, fds: Sequence[int], fallback: int, tcp_tables: Sequence[int]) -> None:
         """Start serving a program. Takes ownership of the descriptors."""
         hooks = self._hooks[program.number] = Hooks(fds)
         self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
         self.bound_ports[program.number] = BoundPorts(program, hooks, self._supervisor)
+        self._tcp_tables.add(program.number, hooks, tcp_tables)
         self._worker.compiled_maps.watch()
 
     def recover(self, program: TrappedProgram, unix_listeners: dict[int, list[int]]) -> None:
@@ -103,6 +106,7 @@ class KernelCalls:
                     self._remove(server)
             self._ports.pop(program.number).close()
             self.bound_ports.pop(program.number).close()
+            self._tcp_tables.remove(program.number)
             for fd in hooks.fds:
                 os.close(fd)
 
