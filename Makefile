@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-all test-new-docker \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
-  differential soak cli-reference pictures suites compat lint fuzz fuzz-traps bench bench-host bench-cluster \
+  differential soak reloads cli-reference pictures suites compat lint fuzz fuzz-traps bench bench-host bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
   bench-app bench-health bench-flows bench-generators sim sim-signing clean
 
@@ -14,6 +14,7 @@ INSTALLED := $(VENV)/.installed
 # Extra arguments for the tools behind the targets: make test PYTEST_ARGS="-k nginx"
 PYTEST_ARGS ?=
 SOAK_ARGS ?=
+RELOADS_ARGS ?=
 # Which tests `make test-no-core` runs, by their markers.
 NO_CORE_TESTS ?= not other_mode and not same_without_core
 # The benchmark that `make bench` runs.
@@ -48,6 +49,7 @@ Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-compose | test-kubernetes | test-nomad | test-new-docker      Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
+           make reloads                              Count the requests that reloads of servers fail (root)
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
 Measure    make bench WHAT=host     Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app
@@ -228,6 +230,12 @@ soak: dev
 	  --kills 1000 --within 1 --requests 100000 \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
+
+# Reload nginx and HAProxy 100 times in each way, natively and under each generator; as root, in about 7 minutes.
+# RELOADS_ARGS="'haproxy-sf*' --lane kernel --count 10".
+reloads: dev bpf
+	@tools/debian-packages.sh iproute2 nginx-light haproxy >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m external.reloads $(RELOADS_ARGS)
 
 # Write docs/cli.md from the commands' help.
 cli-reference: venv

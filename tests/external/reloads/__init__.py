@@ -1,0 +1,1 @@
+"""Counts the requests that fail while real servers reload, natively and under each generator (`make reloads`)."""
