@@ -18,7 +18,7 @@ from pathlib import Path
 from appswitch.kernel import layout
 from appswitch.kernel.layout import U32, U64, Gate, SocketState
 from appswitch.linux import libc
-from appswitch.linux.bpf import loader
+from appswitch.linux.bpf import foreign_hooks, loader
 from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.ports import bind_in
 from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
@@ -46,6 +46,10 @@ _PROGRAMS = {
     "getsockname4": (_SOCK_ADDR, 31),
     "getsockname6": (_SOCK_ADDR, 32),
 }
+
+
+class HookConflict(OSError):
+    """Another tool's hook excludes ours. `strerror` names it, and says what to do."""
 
 
 def load() -> list[int]:
@@ -90,14 +94,23 @@ class Hooks:
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:
         """Hook a program's cgroup. `fallback`, a new socket from it, will get the connects that BPF cannot decide."""
-        for name, (_, attach_type) in _PROGRAMS.items():
-            if name != "gate":
-                loader.attach(self._program_fds[name], cgroup, attach_type, loader.ALLOW_MULTI)
+        self.attach_programs(cgroup)
         gate = Gate(0, kind=layout.FALLBACK_GATE, program=number)
         port = self.listen(fallback, SocketState(), gate, socket.SOMAXCONN, "127.0.0.1")
         namespace = U64.unpack(fallback.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8))[0]
         identity = layout.IDENTITY.pack(namespace, number, port, who.source4, who.source6)
         self._identities.put(U64.pack(os.fstat(cgroup).st_ino), identity)
+
+    def attach_programs(self, cgroup: int) -> None:
+        """Attach all hooks to a cgroup. Raises HookConflict if another tool's hook forbids that, or else OSError."""
+        for name, (_, attach_type) in _PROGRAMS.items():
+            try:
+                if name != "gate":
+                    loader.attach(self._program_fds[name], cgroup, attach_type, loader.ALLOW_MULTI)
+            except PermissionError:
+                if explanation := foreign_hooks.explain_attach(cgroup, attach_type):
+                    raise HookConflict(errno.EPERM, explanation) from None
+                raise
 
     def attach_for_probes(self, cgroup: int) -> None:
         """Let sockets that are created in this cgroup send our TCP option."""

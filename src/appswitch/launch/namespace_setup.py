@@ -185,6 +185,8 @@ def _step(action: str, advice: str) -> Iterator[None]:
     """Turn an OSError in the block into a SetupError that names the step and the remedy."""
     try:
         yield
+    except SetupError:
+        raise
     except OSError as error:
         raise SetupError(error.errno, f"cannot {action} ({error.strerror or error}): {remedy(error, advice)}") from None
 
@@ -296,9 +298,29 @@ def _acceptor_v6(address: str) -> int:
         raise
 
 
+def check_bind() -> None:
+    """Raise SetupError if another tool's BPF hook refuses every bind() of this process."""
+    with _naming_hooks("0.0.0.0", 0), socket.socket() as sock:
+        sock.bind(("", 0))
+
+
+@contextmanager
+def _naming_hooks(address: str, port: int) -> Iterator[None]:
+    """Turn EPERM in the block into a SetupError that names the cause. A missing privilege would give EACCES."""
+    try:
+        yield
+    except PermissionError as error:
+        if error.errno != errno.EPERM:
+            raise
+        from appswitch.linux.bpf import foreign_hooks  # imported late, so that a successful start does not wait for it
+
+        explanation = foreign_hooks.explain_bind(ipv6=":" in address)
+        raise SetupError(error.errno, f"cannot bind port {port} of {address}, because {explanation}") from None
+
+
 def _bound_socket(address: str, port: int, kind: int) -> int:
     family = netlink.family_of(address)
-    with socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as sock:
+    with _naming_hooks(address, port), socket.socket(family, kind | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC) as sock:
         if family == socket.AF_INET6:
             sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, address != MAPPED_LOOPBACK)
         if kind == socket.SOCK_DGRAM:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import shlex
 from collections.abc import Iterator
+from contextlib import ExitStack
 from pathlib import Path
 
 from appswitch import __version__
@@ -15,8 +16,8 @@ from appswitch.container.engine_settings import ENGINES, installed
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
 from appswitch.kernel import hooks
-from appswitch.launch import outer_listener
-from appswitch.linux import access, control_groups, features, probe
+from appswitch.launch import namespace_setup, outer_listener
+from appswitch.linux import access, control_groups, features, libc, probe, program_cgroup
 from appswitch.switch import daemon, membership
 from appswitch.switch.policy import health
 from appswitch.trap import core
@@ -126,8 +127,10 @@ def _why_no_kernel_generator(facts: HostFacts, outer_calls: frozenset[str] | Non
     if group is None or not os.access(group.mount + group.path, os.W_OK):
         return "it needs a writable cgroup2 file system"
     try:
-        for fd in hooks.load():
-            os.close(fd)
+        with ExitStack() as stack:
+            loaded = hooks.Hooks([stack.enter_context(libc.closing_fd(fd)) for fd in hooks.load()])
+            namespace_setup.check_bind()
+            loaded.attach_programs(stack.enter_context(program_cgroup.entered(os.getpid())))
     except OSError as error:
         return str(error.strerror)
     return None

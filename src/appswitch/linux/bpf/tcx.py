@@ -2,27 +2,22 @@
 
 from __future__ import annotations
 
-import ctypes
 import errno
 import os
 import struct
 
 from appswitch.linux import libc
-from appswitch.linux.bpf import loader
+from appswitch.linux.bpf import attached, loader
 from appswitch.linux.bpf.assembler import R0, R2, R3, Assembler
 from appswitch.linux.bpf.maps import PROG_ARRAY, BpfMap, MapSpec
-from appswitch.linux.bpf.syscall import bpf, object_info, to_buffer
 
 #: The type of these programs, BPF_PROG_TYPE_SCHED_CLS.
 PROGRAM_TYPE = 3
 #: A program sees packets before the network stack receives them, or before the device sends them.
 INGRESS, EGRESS = 46, 47
 
-_PROG_GET_FD_BY_ID, _PROG_QUERY = 13, 16
 _TAIL_CALL, _TCX_NEXT = 12, -1
-_NAME_OFFSET, _NAME_SIZE = 64, 16  # in struct bpf_prog_info
 _NO_DEVICE = 0x7FFFFFFF
-_MAX_ATTACHED = 64  # BPF_MPROG_MAX
 
 
 def attach(program: int, ifindex: int, direction: int) -> None:
@@ -30,9 +25,9 @@ def attach(program: int, ifindex: int, direction: int) -> None:
 
     This takes about 10 ms (synchronize_rcu). Raises OSError, with ENODEV if there is no such device.
     """
-    for other in _attached(ifindex, direction):
-        with libc.closing_fd(other):
-            if _name(other) == _name(program):
+    for id_ in attached.ids(ifindex, direction):
+        with libc.closing_fd(attached.open_program(id_)) as other:
+            if attached.name(other) == attached.name(program):
                 loader.attach(program, ifindex, direction, loader.REPLACE, other)
                 return
     loader.attach(program, ifindex, direction, 0)
@@ -76,17 +71,3 @@ def check_support() -> None:
     except OSError as error:
         if error.errno != errno.ENODEV:
             raise
-
-
-def _attached(ifindex: int, direction: int) -> list[int]:
-    """Return new descriptors for the programs that are attached to a device."""
-    ids = ctypes.create_string_buffer(4 * _MAX_ATTACHED)
-    # BPF_PROG_QUERY: the device, the direction, and the array for the IDs. The kernel updates its length, at offset 24.
-    query = to_buffer(struct.pack("=II8xQI36x", ifindex, direction, ctypes.addressof(ids), _MAX_ATTACHED))
-    bpf(_PROG_QUERY, query)
-    (count,) = struct.unpack_from("=I", query, 24)
-    return [bpf(_PROG_GET_FD_BY_ID, struct.pack("=I8x", id_)) for id_ in struct.unpack_from(f"={count}I", ids)]
-
-
-def _name(program: int) -> bytes:
-    return object_info(program, _NAME_OFFSET + _NAME_SIZE)[_NAME_OFFSET:].rstrip(b"\0")

@@ -84,6 +84,8 @@ class KernelPrograms:
             hooks.Hooks(hook_fds).attach(fds["cgroup"][0], entry.number, entry.identity, view(fds["fallback"][0]))
         except OSError as error:
             self._loop.close_later(hook_fds)
+            if isinstance(error, hooks.HookConflict):
+                raise SwitchError(f"the kernel generator is not available, because {error.strerror}") from None
             raise SwitchError(
                 f"the kernel generator is not available ({error.strerror}): see `appswitch doctor`, or leave "
                 "--generator kernel out"
