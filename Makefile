@@ -3,7 +3,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help rebuild venv dev core bpf lock demo demo-cluster test test-slow test-no-core test-all test-new-docker \
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
-  differential soak reloads cli-reference pictures suites compat lint fuzz fuzz-traps bench bench-host bench-cluster \
+  differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
   bench-app bench-health bench-flows bench-generators sim sim-signing clean
 
@@ -48,6 +48,7 @@ Test       make test                Run the quick tests (PYTEST_ARGS="-k nginx")
            make test-all            Run test, test-slow and test-no-core (installs 2.5 GB)
            make test-compose | test-kubernetes | test-nomad | test-new-docker      Test real engines (root)
 In depth   make compat | suites | differential       Compare with native sockets
+           make suites-projects                      Run the tests of libuv, Node and Twisted (root)
            make soak | fuzz | fuzz-traps             Kill processes under load; fuzz decoders and handlers
            make reloads                              Count the requests that reloads of servers fail (root)
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
@@ -246,10 +247,15 @@ pictures: dev
 	@tools/debian-packages.sh chromium chromium-driver >/dev/null
 	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py
 
-# CPython's own network tests, natively and under the switch; writes docs/suites.md.
+# CPython's own network tests, natively and under the switch; writes a section of docs/suites.md.
 suites: dev
 	@left_out="$$(tools/debian-packages.sh python3.11 libpython3.11-testsuite)" && test -z "$$left_out"
 	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites $(SUITES_ARGS)
+
+# The network tests of libuv, Node and Twisted under each generator (as root); writes a section of docs/suites.md.
+suites-projects: bpf
+	@left_out="$$(tools/debian-packages.sh cmake iproute2 nodejs xz-utils)" && test -z "$$left_out"
+	@PYTHONPATH=tools:tests $(VENV_PYTHON) -m suites.projects $(SUITES_ARGS)
 
 # About forty programs, natively and over every transport; writes docs/compatibility.md (COMPAT_ARGS="nginx"; as root).
 compat: dev

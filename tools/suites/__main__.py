@@ -1,4 +1,4 @@
-"""CPython's own network tests, natively and under AppSwitch, compared test by test; writes docs/suites.md.
+"""CPython's own network tests, natively and under AppSwitch, compared test by test; writes a section of docs/suites.md.
 
 Exit status: 1 when a test that passes natively fails under AppSwitch and is not listed in exceptions.py.
 """
@@ -6,9 +6,7 @@ Exit status: 1 when a test that passes natively fails under AppSwitch and is not
 from __future__ import annotations
 
 import argparse
-import datetime
 import os
-import platform
 import shutil
 import subprocess
 import sys
@@ -20,7 +18,7 @@ from pathlib import Path
 from support.command import command_for
 from support.modes import possible
 
-from . import lanes, modules, report
+from . import lanes, modules, page, report
 from .compare import beside
 from .exceptions import TRANSPORTS
 from .lanes import NATIVE, Place
@@ -29,7 +27,6 @@ from .outcomes import Outcome, Outcomes, kept, write
 from .verdicts import Judged
 
 MODES = ("root", "user-own")
-PAGE = Path(__file__).resolve().parents[2] / "docs" / "suites.md"
 
 
 def main() -> int:
@@ -81,7 +78,7 @@ def _compare(
         except BaseException:
             pool.shutdown(wait=False, cancel_futures=True)
             for place in places.values():
-                place.stop()
+                place.runs.stop()
             raise
     judged = [
         beside(place, module, transport, results[mode, NATIVE, module], results[mode, transport, module])
@@ -94,25 +91,10 @@ def _compare(
 
 def _report(judged: Sequence[Judged], natively: dict[tuple[str, str], Outcomes], options: argparse.Namespace) -> int:
     version = subprocess.run([modules.PYTHON, "-VV"], check=True, capture_output=True, text=True).stdout
-    facts = {
-        "date": datetime.date.today().isoformat(),
-        "python": " ".join(version.split()[:2]) + " (Debian)",
-        "kernel": f"Linux {platform.release()}, {os.cpu_count()} processors",
-    }
-    page = report.markdown(judged, natively, facts)
+    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", **page.facts()}
     if options.output:
-        options.output.write_text(page)
-        print(f"Written: {options.output}")
-    new = [(one.lane, name, outcome) for one in judged for name, outcome in one.new.items()]
-    for lane, name, outcome in new:
-        print(f"\n== {name} ({lane}): {outcome.what}, and passes natively\n{outcome.told}")
-    for one in judged:
-        for name in one.once:
-            print(f"{name} ({one.lane}): failed, then passed when it was run again")
-    failing = sum(len(one.listed) + len(one.new) for one in judged)
-    total = sum(one.natively for one in judged)
-    print(f"\n{total} runs of tests pass natively; {failing} of them fail under AppSwitch, {len(new)} unlisted.")
-    return 1 if new else 0
+        page.write(options.output, report.HEADING, report.markdown(judged, natively, facts))
+    return page.summarize(judged)
 
 
 def _options() -> argparse.Namespace:
@@ -121,14 +103,14 @@ def _options() -> argparse.Namespace:
     parser.add_argument("--mode", action="append", choices=MODES, help="as whom (default: both, if run by root)")
     parser.add_argument("--transport", action="append", choices=TRANSPORTS, help="over what (default: both)")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1, help="modules at once (default: %(default)s)")
-    parser.add_argument("--output", type=Path, help=f"the page to write (default: {PAGE.name}, if all is run)")
+    parser.add_argument("--output", type=Path, help=f"the page to write (default: {page.PATH.name}, if all is run)")
     parser.add_argument("--results", type=Path, help="a directory to keep results in; what it has is not run again")
     options = parser.parse_args()
     unknown = set(options.modules) - set(modules.MODULES)
     if unknown:
         parser.error(f"not one of the modules: {', '.join(sorted(unknown))}")
     if options.output is None and not (options.modules or options.mode or options.transport):
-        options.output = PAGE
+        options.output = page.PATH
     if options.results:
         options.results.mkdir(parents=True, exist_ok=True)
     options.modules = options.modules or list(modules.MODULES)

@@ -48,7 +48,43 @@ class Lane:
 
 
 class Stopped(Exception):
-    """The run was cancelled by `Place.stop`."""
+    """The run was cancelled by `Runs.stop`."""
+
+
+class Runs:
+    """Runs the programs that execute tests, from several threads, and can stop all of them."""
+
+    def __init__(self) -> None:
+        self._lock = threading.Lock()
+        self._running: set[Program] = set()
+        self._stopped = False
+
+    def complete(self, start: Callable[[], Program], results: Path) -> dict[str, Outcome]:
+        """Start a program until it has written all outcomes to `results`. A test may hang, or kill the process."""
+        for _ in range(ROUNDS):
+            with self._lock:
+                if self._stopped:
+                    raise Stopped
+                program = start()
+                self._running.add(program)
+            try:
+                program.wait(MODULE_LIMIT)
+            finally:
+                with self._lock:
+                    self._running.discard(program)
+                program.stop()
+            outcomes, finished = read(results)
+            if finished:
+                return outcomes
+        raise AssertionError(f"{results.stem} came to no end: {program}")
+
+    def stop(self) -> None:
+        """Stop the running tests and refuse new ones, so that calls of `complete` in other threads end early."""
+        with self._lock:
+            self._stopped = True
+            running = list(self._running)
+        for program in running:
+            program.stop()
 
 
 class Place:
@@ -61,53 +97,23 @@ class Place:
         shutil.copyfile(_RUNNER, self._runner)
         self._runner.chmod(0o644)
         self._count = itertools.count()
-        self._lock = threading.Lock()
-        self._running: set[Program] = set()
-        self._stopped = False
+        self.runs = Runs()
         self._switch.up()
 
     def play(self, part: Part, transport: str, limit: float = TEST_LIMIT) -> dict[str, Outcome]:
         """Run the tests and return their outcomes. After a test hangs or kills the process, resume with the next."""
         results = self._switch.work / f"{next(self._count)}-{part.module}.jsonl"
-        argv = [PYTHON, str(self._runner), part.module, str(results), str(limit), *part.words]
-        for _ in range(ROUNDS):
-            program = self._start(argv, transport)
-            try:
-                program.wait(MODULE_LIMIT)
-            finally:
-                self._end(program)
-            outcomes, finished = read(results)
-            if finished:
-                return outcomes
-        raise AssertionError(f"{part.module} came to no end: {program}")
+        argv = [PYTHON, str(self._runner), f"test.{part.module}", str(results), str(limit), *part.words]
+        return self.runs.complete(lambda: self._start(argv, transport), results)
 
     def again(self, module: str, tests: Sequence[str], transport: str) -> dict[str, Outcome]:
         """Rerun the given tests of a module."""
         return self.play(Part(module, only=tuple(tests)), transport)
 
-    def stop(self) -> None:
-        """Stop the running tests and refuse new ones, so that calls of `play` in other threads end early."""
-        with self._lock:
-            self._stopped = True
-            running = list(self._running)
-        for program in running:
-            program.stop()
-
     def close(self) -> None:
         self._switch.close()
 
     def _start(self, argv: Sequence[str], transport: str) -> Program:
-        with self._lock:
-            if self._stopped:
-                raise Stopped
-            if transport == NATIVE:
-                program = self._switch.start(argv, NATIVE, self.mode.program_owner)
-            else:
-                program = self._switch.run(argv, ip=VIP, options=("--transport", transport))
-            self._running.add(program)
-            return program
-
-    def _end(self, program: Program) -> None:
-        with self._lock:
-            self._running.discard(program)
-        program.stop()
+        if transport == NATIVE:
+            return self._switch.start(argv, NATIVE, self.mode.program_owner)
+        return self._switch.run(argv, ip=VIP, options=("--transport", transport))

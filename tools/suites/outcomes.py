@@ -1,4 +1,4 @@
-"""Reads and writes the outcomes of CPython's tests, and finds those that differ between native and AppSwitch runs."""
+"""Reads and writes the outcomes of tests, and finds those that differ between native and AppSwitch runs."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Renders docs/suites.md from the compared outcomes of CPython's tests. It does no I/O."""
+"""Renders the section of docs/suites.md about CPython's tests. It does no I/O."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from .lanes import NATIVE, Lane
 from .outcomes import Outcomes
 from .verdicts import Judged
 
+HEADING = "## CPython"
+
 _HEAD = (
     """
 Written by `make suites`, {date}: the tests of {python}, on {kernel}. Every test runs natively, on the host's loopback,
 and under `appswitch run --ip … --transport unix` and `--transport tcp`, where its clients and servers are AppSwitch's;
-as root under root's switch, and as an ordinary user under a switch of that user's own. A test that passes natively has
-to pass under AppSwitch. Of {total} such runs of tests {failed} do not: **{share:.2f}%**, all of them named below.
+as root under root's switch, and as an ordinary user under a switch of that user's own. Of {total} such runs of tests
+that pass natively, {failed} fail: **{share:.2f}%**, all of them named below.
 """,
     """
-`make suites` exits with 1 when a test fails that is not listed. Left out are the tests of VSOCK, and those that need
-the Internet. Skipped tests (other systems, missing modules, too little memory) are not counted. A test that fails for
-no listed reason is run three more times on both sides: one that fails natively too, or not again, is named below.
+Left out are the tests of VSOCK, and those that need the Internet. Skipped tests (other systems, missing modules, too
+little memory) are not counted.
 """,
 )
 
 
 def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes], facts: Mapping[str, str]) -> str:
-    """Return the page. `natively` is keyed by mode and module; `facts` has the keys date, python and kernel."""
+    """Return the section. `natively` is keyed by mode and module; `facts` has the keys date, python and kernel."""
     total = sum(run.natively for run in judged)
     failed = sum(len(run.listed) + len(run.new) for run in judged)
     figures = {"total": f"{total:,}", "failed": failed, "share": 100 * failed / total if total else 0, **facts}
-    parts = ["# CPython's own network tests\n"]
-    parts += [textwrap.fill(" ".join(text.format(**figures).split()), 120) + "\n" for text in _HEAD]
-    parts += ["## What passes\n", _table(judged, natively), _known_failures(judged), _reruns(judged)]
+    parts = [textwrap.fill(" ".join(text.format(**figures).split()), 120) + "\n" for text in _HEAD]
+    parts += [_table(judged, natively), _known_failures(judged), reruns(judged)]
     return "\n".join(part for part in parts if part)
 
 
@@ -66,7 +66,7 @@ def _failing(run: Judged) -> int:
 
 def _known_failures(judged: Sequence[Judged]) -> str:
     found = {(name, run.lane.transport) for run in judged for name in run.listed}
-    lines = ["## What does not, and why\n", "The reasons are those of [transparency.md](transparency.md).\n"]
+    lines = ["### What does not, and why\n", "The reasons are those of [transparency.md](transparency.md).\n"]
     for reason in dict.fromkeys(listed.reason for listed in EXCEPTIONS):
         names = [
             f"  - `{listed.test}`" + ("" if (listed.test, listed.transport) in found else " (a race: passed this time)")
@@ -78,8 +78,9 @@ def _known_failures(judged: Sequence[Judged]) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _reruns(judged: Sequence[Judged]) -> str:
+def reruns(judged: Sequence[Judged]) -> str:
+    """Return the list of the tests that were run again, or "" if there are none."""
     lines = [f"- `{name}` ({run.lane}): fails natively too, now and then" for run in judged for name in run.fickle]
     lines += [f"- `{name}` ({run.lane}): failed, then passed three times" for run in judged for name in run.once]
     lines += [f"- `{name}` ({run.lane}): **not listed**" for run in judged for name in run.new]
-    return "\n".join(["## Run again\n", *lines]) + "\n" if lines else ""
+    return "\n".join(["### Run again\n", *lines]) + "\n" if lines else ""

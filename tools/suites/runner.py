@@ -1,6 +1,6 @@
-"""Runs one module of CPython's tests in the interpreter under test, and records each outcome as a line of JSON.
+"""Runs modules of unittest tests in the interpreter under test, and records each outcome as a line of JSON.
 
-    python3.11 runner.py MODULE RESULTS SECONDS [resource=NAME | only=PREFIX | without=SUBSTRING]...
+    python3.11 runner.py MODULE[,MODULE]... RESULTS SECONDS [resource=NAME | only=PREFIX | without=SUBSTRING]...
 
 It appends to RESULTS: {"began": ID} before a test, then {"id": ID, "outcome": WORD, "seconds": S, "told": TEXT}, and
 {"over": true} at the end. Tests already in RESULTS are skipped, so that a run can resume after a hang. A test that
@@ -126,17 +126,18 @@ def recorded_ids(results: str) -> set[str]:
 
 
 def main() -> None:
-    module, results, limit, *args = sys.argv[1:]
+    modules, results, limit, *args = sys.argv[1:]
     chosen: dict[str, list[str]] = {"resource": [], "only": [], "without": []}
     for arg in args:
         kind, _, value = arg.partition("=")
         chosen[kind].append(value)
     sys.path.pop(0)  # the directory of this file
     faulthandler.enable()
-    support: Any = importlib.import_module("test.support")
-    support.use_resources = chosen["resource"]
-    support.verbose = 0
-    tests = list(tests_of(unittest.defaultTestLoader.loadTestsFromName("test." + module)))
+    if modules.startswith("test."):  # CPython's own tests
+        support: Any = importlib.import_module("test.support")
+        support.use_resources = chosen["resource"]
+        support.verbose = 0
+    tests = list(tests_of(unittest.defaultTestLoader.loadTestsFromNames(modules.split(","))))
     name(tests)
     done = recorded_ids(results)
     suite = unittest.TestSuite(

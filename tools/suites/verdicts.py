@@ -2,23 +2,24 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass, field
+from typing import Generic, TypeVar
 
-from .exceptions import reasons
-from .lanes import Lane
-from .outcomes import ABSENT, Outcome, Outcomes
+from .outcomes import ABSENT, Outcome, Outcomes, differences
+
+L = TypeVar("L")
 
 
 @dataclass
-class Judged:
-    """The results of one module in one lane (user mode and transport), compared with the native run.
+class Judged(Generic[L]):
+    """The results of one module in one lane, compared with the native run.
 
-    `listed` are the known failures of exceptions.py. `fickle` tests sometimes fail natively too. `once` tests failed
+    `listed` are the known failures. `fickle` tests sometimes fail natively too. `once` tests failed
     under AppSwitch but passed every rerun. `new` holds all other failures, and must be empty.
     """
 
-    lane: Lane
+    lane: L
     module: str
     natively: int
     passed: int
@@ -29,19 +30,18 @@ class Judged:
 
 
 def judge(
-    lane: Lane,
+    lane: L,
     module: str,
     natively: Outcomes,
     switched: Outcomes,
-    different: Mapping[str, Outcome],
+    known: Collection[str],
     natively_again: Sequence[Outcomes],
     switched_again: Sequence[Outcomes],
-) -> Judged:
-    """Classify `different`, the result of outcomes.differences(). Only its unlisted tests have been rerun."""
+) -> Judged[L]:
+    """Classify the tests that differ. Only those that are not `known` have been rerun."""
     ran = [name for name, outcome in natively.items() if outcome.passed]
     judged = Judged(lane, module, len(ran), sum(switched.get(name, ABSENT).passed for name in ran))
-    known = reasons(lane.transport)
-    for name, outcome in different.items():
+    for name, outcome in differences(natively, switched).items():
         if name in known:
             judged.listed.append(name)
         elif any(not again.get(name, ABSENT).passed for again in natively_again):

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 from suites import report
-from suites.exceptions import EXCEPTIONS, TCP, UNIX, Listed
+from suites.exceptions import EXCEPTIONS, TCP, UNIX, Listed, reasons
 from suites.lanes import NATIVE, Lane
 from suites.modules import MODULES, Part
 from suites.outcomes import Outcome, differences, kept, read, write
@@ -25,8 +25,7 @@ def judged(
 ) -> Judged:
     natively = {test: PASSED, "m.C.other": PASSED}
     now = {test: here, "m.C.other": PASSED}
-    different = differences(natively, now)
-    return judge(LANE, "m", natively, now, different, [{test: natively_again}] * 3, [{test: here_again}] * 3)
+    return judge(LANE, "m", natively, now, reasons(UNIX), [{test: natively_again}] * 3, [{test: here_again}] * 3)
 
 
 def test_a_failure_is_new() -> None:
@@ -115,7 +114,7 @@ def test_the_page_has_every_figure() -> None:
     page = report.markdown([ours, tcp], natively, {"date": "DATE", "python": "PYTHON", "kernel": "KERNEL"})
     assert "| module | root, natively | root, unix | root, tcp |" in page
     assert "| m | 2 | 1 | 2 |" in page
-    assert "Of 4 such runs of tests 1 do not: **25.00%**" in page
+    assert "Of 4 such runs of tests that pass natively, 1 fail: **25.00%**" in " ".join(page.split())
     assert f"  - `{LISTED}`\n" in page
     assert NATIVE not in page.partition("## What does not")[2].partition("## Run again")[0]
     assert "## Run again" not in page

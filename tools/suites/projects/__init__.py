@@ -1,0 +1,1 @@
+"""`make suites-projects`: runs the network tests of libuv, Node and Twisted natively and under each trap generator."""

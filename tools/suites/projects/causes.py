@@ -1,0 +1,33 @@
+"""Lists the tests of libuv, Node and Twisted that may differ under AppSwitch, by cause."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+
+@dataclass(frozen=True)
+class Cause:
+    """A documented difference, the lanes that have it, and the tests that depend on it. `text` is Markdown."""
+
+    text: str
+    lanes: tuple[str, ...]
+    tests: tuple[str, ...]
+
+
+CAUSES = (
+    Cause(
+        "The first write to a closed [Unix pair](transparency.md#unix-sockets-in-place-of-tcp) gives `EPIPE`",
+        ("unix",),
+        (),
+    ),
+    Cause(
+        "`connect()` and `accept()` need [spare descriptors](generators.md#what-a-traced-program-can-notice)",
+        ("ptrace",),
+        ("emfile",),
+    ),
+)
+
+
+def known(lane: str) -> set[str]:
+    """Return the tests that may differ in this lane."""
+    return {test for cause in CAUSES if lane in cause.lanes for test in cause.tests}

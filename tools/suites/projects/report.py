@@ -1,0 +1,48 @@
+"""Renders the section of docs/suites.md about libuv, Node and Twisted. It does no I/O."""
+
+from __future__ import annotations
+
+import textwrap
+from collections.abc import Mapping, Sequence
+
+from ..report import reruns
+from ..verdicts import Judged
+from .causes import CAUSES
+
+HEADING = "## libuv, Node and Twisted"
+
+_METHOD = """
+Written by `make suites-projects`, {date}, on {kernel}. The tests come from Debian's source packages and from PyPI, and
+run as root in network namespaces without a route out. *seccomp*, *ptrace* and *kernel* are the
+[generators](generators.md); *tcp* and *unix* are seccomp with that `--transport`. Left out are the tests that address
+other hosts or use multicast, and those that do not pass natively. `SUITES_ARGS=-h` shows how to select tests.
+"""
+
+
+def markdown(judged: Sequence[Judged[str]], headings: Mapping[str, str], facts: Mapping[str, str]) -> str:
+    """Return the section. `headings` names the row of each suite; `facts` has the keys date and kernel."""
+    method = textwrap.fill(" ".join(_METHOD.format(**facts).split()), 120, break_on_hyphens=False) + "\n"
+    return "\n".join(filter(None, (method, table(judged, headings), _causes(judged), reruns(judged))))
+
+
+def table(judged: Sequence[Judged[str]], headings: Mapping[str, str]) -> str:
+    """Return the number of tests that pass, for each suite and lane."""
+    lanes = list(dict.fromkeys(run.lane for run in judged))
+
+    def row(heading: str, runs: Sequence[Judged[str]]) -> str:
+        natively = sum({run.module: run.natively for run in runs}.values())
+        failing = [sum(len(run.listed) + len(run.new) for run in runs if run.lane == lane) for lane in lanes]
+        return f"| {heading} | {natively} | " + " | ".join(str(natively - count) for count in failing) + " |"
+
+    lines = [f"| tests that pass | natively | {' | '.join(lanes)} |", "|---|---:|" + "---:|" * len(lanes)]
+    lines += [row(heading, [run for run in judged if run.module == suite]) for suite, heading in headings.items()]
+    return "\n".join([*lines, row("**all**", judged)]) + "\n"
+
+
+def _causes(judged: Sequence[Judged[str]]) -> str:
+    lines = []
+    for cause in CAUSES:
+        found = {test for run in judged if run.lane in cause.lanes for test in run.listed}
+        if tests := [f"  - `{test}`" for test in cause.tests if test in found]:
+            lines += [f"- {cause.text} ({', '.join(cause.lanes)}):", *tests]
+    return "\n".join(lines) + "\n" if lines else ""
