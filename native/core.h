@@ -119,6 +119,7 @@ Object name_object(struct name);
 
 /* ends.c */
 Object end_add(Object program, Object cookie, int family, bool server, const struct note *, Object options);
+void end_set_option(Object end, Object key, Object value);
 void end_connected(Object end);
 
 /* handoff.c */

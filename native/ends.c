@@ -8,7 +8,9 @@ struct record {
     uint32_t program;
     uint8_t kind, family;
     uint16_t flags, local_port, peer_port;
-    uint8_t local[16], peer[16], unused[12];
+    uint8_t local[16], peer[16];
+    uint32_t options;
+    uint8_t unused[8];
 };
 _Static_assert(sizeof(struct record) == 64, "as ends._RECORD");
 
@@ -23,6 +25,16 @@ static struct record *record_at(long slot)
     if ((size_t)slot >= slots)
         keep(PyErr_Format(PyExc_IndexError, "the file of ends has no slot %ld", slot));
     return records + slot;
+}
+
+/* Return the number under which table/option_sets.py stores these options. Python stores a new set. */
+static uint32_t number_of(Object options)
+{
+    if (!options || !length(options))
+        return 0;
+    Object sets = FINAL(GET(core.ends, _sets));
+    Object number = lookup(FINAL(GET(sets, numbers)), keep(PyList_AsTuple(keep(PyDict_Items(options)))));
+    return (uint32_t)as_unsigned(number ? number : METHOD(sets, number_of, options));
 }
 
 /* Register an end. A client's Unix end is in progress until end_connected(), and a new worker would treat it as closed.
@@ -58,6 +70,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
                              : CLOSED,
         .local_port = ntohs(local.port),
         .peer_port = ntohs(peer.port),
+        .options = number_of(options),
     };
     memcpy(record.local, local.address, sizeof record.local);
     memcpy(record.peer, peer.address, sizeof record.peer);
@@ -66,6 +79,16 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
     store(core.ends_by_cookie, cookie, end);
     *record_at(as_int(slot)) = record;
     return end;
+}
+
+void end_set_option(Object end, Object key, Object value)
+{
+    store(GET(end, options), key, value);
+    long slot = GET_INT(end, slot);
+    if (slot >= 0) {
+        uint32_t number = number_of(GET(end, options));
+        record_at(slot)->options = number;
+    }
 }
 
 void end_connected(Object end)

@@ -32,7 +32,8 @@
     CLASS(Environment) X(begin) \
     CLASS(Transaction) X(abort) X(id) \
     CLASS(Service) X(cookie) X(dual) X(epoch) X(host) X(instance) X(listener) X(real) X(transport) X(uid) \
-    CLASS(Ends) X(_by_cookie) X(_free) X(_map) X(add) X(forget) \
+    CLASS(Ends) X(_by_cookie) X(_free) X(_map) X(_sets) X(add) X(forget) \
+    CLASS(OptionSets) X(number_of) X(numbers) \
     CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
         X(slot) X(to) \
     CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \

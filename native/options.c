@@ -43,7 +43,7 @@ bool handle_setsockopt(struct call *call)
     Object value = value_after(call, end);
     if (!value)
         return false;
-    store(GET(end, options), key_of(call), value);
+    end_set_option(end, key_of(call), value);
     call_answer(call, 0);
     return true;
 }

@@ -33,6 +33,7 @@ from appswitch.relay.dns_queries import Deliver, DnsQueries
 from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
 from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.log_limiter import LogLimiter
+from appswitch.relay.open_queries import OpenQueries
 from appswitch.relay.pings import Pings
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.resolver_file import ResolverFile
@@ -81,6 +82,7 @@ class Relay:
         self._pings = Pings(loop, self._datagrams.neighbours)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
         self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer)
+        self._open_queries = OpenQueries(run_dir)
         self._reply_cache = DnsReplyCache(table.version)
         self._stopped = self._started = False
         self._iteration = 0
@@ -118,6 +120,7 @@ class Relay:
         """Close everything except the control socket."""
         self._datagrams.affinity.close()  # first, so that the next relay process finds which server each client had
         self._datagrams.saved.close()
+        self._open_queries.close()
         for program in list(self._programs.values()):
             self._detach(program)
         self._datagrams.close()
@@ -142,6 +145,7 @@ class Relay:
             case messages.StartRelay():
                 self._started = True
                 self._datagrams.resume()
+                self._repeat_queries()
             case messages.SetNode(node):
                 self._datagrams.join(node)
                 # Acknowledge, because this whole host must use a new key before other hosts learn of it.
@@ -237,9 +241,8 @@ class Relay:
             self._stats.add("spoofed")
             return False
         if packet.port == DNS_PORT and packet.protocol == packets.UDP and not _is_own_server(program, packet):
-            server, deliver = packets.table_form(packet.destination), partial(_deliver_to_device, program, packet)
             for query in packet.payloads:
-                cacheable = self._queries.resolve(query, program.id, program, server, over_tcp=False, deliver=deliver)
+                cacheable = self._resolve_packet(program, packet, query)
                 if cacheable and len(packet.payloads) == 1 and (reply := packets.udp_reply(packet, cacheable)):
                     self._reply_cache.put(program.id, packet.raw, reply)
             if packet.payloads:
@@ -274,14 +277,35 @@ class Relay:
     # ---- DNS ----
 
     def _on_dns_socket(self, program: RelayProgram, sock: socket.socket, _events: int) -> None:
-        server = pack(sock.getsockname()[0]) if program.engine_first else None
         for _ in range(PACKET_BUDGET):
             try:
                 query, client = sock.recvfrom(dns.MAX_SIZE, socket.MSG_DONTWAIT)
             except OSError:  # nothing more to read, or an ICMP error because a client did not wait for its answer
                 return
-            deliver = partial(_deliver_to_socket, sock, client)
-            self._queries.resolve(query, program.id, program, server, over_tcp=False, deliver=deliver)
+            self._resolve_at_socket(program, sock, client, query)
+
+    def _resolve_at_socket(self, program: RelayProgram, sock: socket.socket, client: Any, query: bytes) -> None:
+        server = pack(sock.getsockname()[0]) if program.engine_first else None
+        resolve = partial(self._queries.resolve, query, program.id, program, server, over_tcp=False)
+        origin = program.id, query, program.dns_sockets.index(sock), client
+        self._open_queries.track(origin, partial(_deliver_to_socket, sock, client), resolve)
+
+    def _resolve_packet(self, program: RelayProgram, packet: packets.Packet, query: bytes) -> bytes | None:
+        """Answer a query that came by the device, now or later. Return the answer if it may be cached."""
+        server = packets.table_form(packet.destination)
+        resolve = partial(self._queries.resolve, query, program.id, program, server, over_tcp=False)
+        origin = program.id, query, None, packet.four_tuple
+        return self._open_queries.track(origin, partial(_deliver_to_device, program, packet), resolve)
+
+    def _repeat_queries(self) -> None:
+        """Answer the queries that the previous process left open."""
+        for program_id, query, socket_index, client, *_ in self._open_queries.take_inherited():
+            if (program := self._programs.get(program_id)) is None:
+                continue
+            if socket_index is not None:
+                self._resolve_at_socket(program, program.dns_sockets[socket_index], client, query)
+            elif packet := packets.datagram_packet(packets.FourTuple(*client), query):
+                self._resolve_packet(program, packet, query)
 
     def _answer_from_cache(self, program: RelayProgram, frame: bytes) -> bool:
         """Answer a DNS query from the reply cache. Return False on a miss."""

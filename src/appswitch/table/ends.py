@@ -11,12 +11,14 @@ import mmap
 import os
 import struct
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
 from itertools import islice
 from typing import Final
 
 from appswitch.linux.storage import reserve
+from appswitch.table.option_sets import OptionItems, OptionSets, read_sets
+from appswitch.table.option_sets import Options as Options
 
 #: The kinds of ends: a Unix pair, or TCP, on this host; to the outside; to or from another host; from the outside.
 UNIX, TCP, EGRESS, REMOTE, INGRESS = 1, 2, 3, 4, 5
@@ -25,14 +27,13 @@ KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: 
 HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS)
 _SERVER, _CLOSED = 1, 2  # the bits of a record's flags
 _FLAGS_OFFSET = 14
-_RECORD = struct.Struct("=QIBBHHH16s16s12x")  # see `_unpack`
+_RECORD = struct.Struct("=QIBBHHH16s16sI8x")  # see `_unpack`
+#: The number of an end's options in `OptionSets`, and its position in a record.
+_OPTIONS, _OPTIONS_OFFSET = struct.Struct("=I"), 52
 _COOKIE = struct.Struct("=Q")
 _INITIAL_SLOTS = 4096
 #: The initial size in bytes of the file of ends.
 INITIAL_SIZE = _INITIAL_SLOTS * _RECORD.size
-
-#: Values of socket options, by level and name.
-Options = dict[tuple[int, int], bytes]
 
 
 @dataclass(slots=True)
@@ -71,10 +72,11 @@ class Ends:
         self._slot_count = max(_INITIAL_SLOTS, os.fstat(self._fd).st_size // _RECORD.size)
         self._map = self._resize(self._slot_count)
         self._free: Final[list[int]] = []
+        self._sets: Final = OptionSets(_sets_path(path), self._option_numbers)
         with memoryview(self._map).cast("Q") as words:
             cookies = words[:: _RECORD.size // 8].tolist()
         for slot in range(self._slot_count - 1, -1, -1):
-            if cookies[slot] and (end := _unpack(self._map, slot * _RECORD.size)) is not None:
+            if cookies[slot] and (end := _unpack(self._map, slot * _RECORD.size, self._sets.by_number)) is not None:
                 self._by_cookie[end.cookie] = end
                 end.slot = slot
             else:
@@ -101,13 +103,24 @@ class Ends:
             end.peer[1],
             end.local[0],
             end.peer[0],
+            self._sets.number_of(end.options),
         )
+
+    def persist_options(self, cookie: int) -> None:
+        """Record in the file that an end's options have changed."""
+        if (end := self._by_cookie.get(cookie)) is not None and end.slot >= 0:
+            _OPTIONS.pack_into(self._map, end.slot * _RECORD.size + _OPTIONS_OFFSET, self._sets.number_of(end.options))
+
+    def _option_numbers(self) -> list[int]:
+        with memoryview(self._map).cast("I") as words:
+            numbers = words[_OPTIONS_OFFSET // _OPTIONS.size :: _RECORD.size // _OPTIONS.size].tolist()
+        return [numbers[end.slot] for end in self if end.slot >= 0]
 
     def find(self, cookie: int, paths: Iterable[str]) -> End | None:
         """Look up an end that was passed from another worker's program in the files at `paths`, and cache it."""
         if (end := self._of_other_workers.get(cookie)) is None:
             for path in filter(os.path.exists, paths):
-                for stored in read_ends(path):
+                for stored in read_ends(path, with_options=True):
                     if stored.cookie == cookie:
                         stored.in_progress = False
                         if len(self._of_other_workers) >= _INITIAL_SLOTS:
@@ -172,12 +185,18 @@ class Ends:
         return mmap.mmap(self._fd, count * _RECORD.size)
 
 
-def read_ends(path: str) -> Iterator[End]:
+def _sets_path(path: str) -> str:
+    directory, name = os.path.split(path)
+    return os.path.join(directory, f"options-{name}")  # readers take every file named ends-* for one of ends
+
+
+def read_ends(path: str, *, with_options: bool = False) -> Iterator[End]:
     """Yield the ends in a worker's file, including closed ones. Compare the cookies with sock_diag to tell which."""
     with open(path, "rb") as file:
         data = file.read()
+    sets = read_sets(_sets_path(path)) if with_options else {}
     for offset in range(0, len(data) - _RECORD.size + 1, _RECORD.size):
-        if (end := _unpack(data, offset)) is not None:
+        if (end := _unpack(data, offset, sets)) is not None:
             yield end
 
 
@@ -185,14 +204,15 @@ def read_ends_among(path: str, cookies: set[int]) -> list[End]:
     with open(path, "rb") as file:
         data = file.read()
     stored = memoryview(data).cast("Q")[:: _RECORD.size // 8].tolist()
-    ends = (_unpack(data, slot * _RECORD.size) for slot, cookie in enumerate(stored) if cookie in cookies)
+    ends = (_unpack(data, slot * _RECORD.size, {}) for slot, cookie in enumerate(stored) if cookie in cookies)
     return list(filter(None, ends))
 
 
-def _unpack(data: bytes | mmap.mmap, offset: int) -> End | None:
-    cookie, program, kind, family, flags, lport, pport, laddr, paddr = _RECORD.unpack_from(data, offset)
+def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems]) -> End | None:
+    cookie, program, kind, family, flags, lport, pport, laddr, paddr, number = _RECORD.unpack_from(data, offset)
     if not cookie:
         return None
     server, closed = bool(flags & _SERVER), bool(flags & _CLOSED)
+    options = dict(sets.get(number, ()))
     # A client counts as in progress, because a connect() that was not answered yet will be repeated.
-    return End(cookie, program, kind, family, server, (laddr, lport), (paddr, pport), not server, closed)
+    return End(cookie, program, kind, family, server, (laddr, lport), (paddr, pport), not server, closed, options)

@@ -66,7 +66,9 @@ class BlockedAccepts:
         """Park an accept() until a connection arrives. `fd` is a copy of the listener."""
         waiter = listener.waiting[call.tid] = self._pending.park(program, call)
         if deadline < math.inf:
-            waiter.until(deadline, errno.EAGAIN)
+            if listener.accepts:  # the call that the previous worker parked may have been answered
+                self._pending.inherited_deadlines.pop((call.tid, listener.cookie), None)
+            self._pending.time_out(waiter, listener.cookie, deadline, errno.EAGAIN)
             waiter.at_end(lambda: self._remove_waiter(listener, waiter))
         self.arm(listener, fd)
         self._watch_exit(program, call.tid)

@@ -38,6 +38,7 @@ from appswitch.table import counters, ends
 from appswitch.table.ends import Options
 from appswitch.table.flows import Entry, Recorder
 from appswitch.table.history import Writer
+from appswitch.table.option_sets import OptionSets
 from appswitch.table.store import Table
 from appswitch.trap import epolls, handshakes, options, remote_connect, sigpipe, sockets, waiting_calls
 from appswitch.trap import memory as worker_memory
@@ -69,6 +70,7 @@ WaitingCall = waiting_calls.WaitingCall
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, End, Listeners,
+    OptionSets,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),

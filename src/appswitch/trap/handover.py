@@ -10,7 +10,7 @@ import json
 import os
 import socket
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -18,13 +18,16 @@ from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 from appswitch.linux.view import view
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset, socket_of
+from appswitch.table.codec import encode_service, read_service
 from appswitch.table.ends import UNIX
 from appswitch.trap.calls import accept
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
+from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.transports import full_queue
 from appswitch.trap.worker import Worker
 
 #: A message is one descriptor with the JSON of [listener's cookie, what it waits for, details...]. It waits for the
@@ -32,6 +35,9 @@ from appswitch.trap.worker import Worker
 _HEADER, _QUEUE_SPACE, _NOTE = "header", "room", "note"
 #: A client of `--open` waits for a route, and has no listener yet.
 _ROUTE = "route"
+#: A local connection waits for space at any worker's listener. Its details are the listener's row and the `Note`. If
+#: the client is still connecting, its socket's cookie and the arguments of its `SocketFinder` follow.
+_LOCAL = "local"
 _PREFIX = "undelivered-"
 
 
@@ -43,6 +49,8 @@ def save(
     for listener, fd, details in _undelivered(worker, arrivals, published):
         if listener is not None:
             by_program[listener.program].append((fd, json.dumps([listener.cookie, *details]).encode()))
+    for program_number, fd, details in _local(worker):
+        by_program[program_number].append((fd, json.dumps([0, _LOCAL, *details]).encode()))
     for host_port, fd in opened.undelivered():
         if (program := opened.program_at(host_port)) is not None:
             by_program[program].append((fd, json.dumps([0, _ROUTE]).encode()))
@@ -66,11 +74,30 @@ def _undelivered(
         yield listeners.get(inbound.group), inbound.sock.fileno(), [_HEADER, inbound.received.hex()]
     held = [(fd, row, note) for fd, (row, note) in worker.backlog_waiters.held.items()]
     for fd, row, note in [*held, *published.held()]:
-        if note.kind != UNIX:  # a Unix pair that is still connecting would also need its client's state
-            fields = [value.hex() if isinstance(value, bytes) else value for value in note]
-            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *fields]
+        if note.kind != UNIX:
+            yield listeners.get(row.cookie), fd, [_QUEUE_SPACE, *_encode_note(note)]
     for fd, path in worker.receiver.late_carriers.items():
         yield listeners.at_path(path), fd, [_NOTE]
+
+
+def _local(worker: Worker) -> Iterator[tuple[int, int, list[Any]]]:
+    """Yield (program, descriptor, details) for each Unix pair, and each connection for another worker's listener."""
+    connects = (each for each in worker.connecting.values() if isinstance(each, full_queue.QueuedConnect))
+    connecting = {connect.theirs.fileno(): connect for connect in connects}
+    for fd, (row, note) in worker.backlog_waiters.held.items():
+        details = [encode_service(row).hex(), _encode_note(note)]
+        if (connect := connecting.get(fd)) is not None:
+            yield connect.end.program, fd, [*details, connect.end.cookie, connect.finder.arguments()]
+        elif worker.programs and (note.kind == UNIX or worker.listeners.get(row.cookie) is None):
+            yield min(worker.programs), fd, details  # any of this worker's programs leads to its successor
+
+
+def _encode_note(note: Note) -> list[Any]:
+    return [value.hex() if isinstance(value, bytes) else value for value in note]
+
+
+def _decode_note(fields: list[Any]) -> Note:
+    return Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in fields)
 
 
 def take(supervisor: SupervisorLink, stored: dict[str, list[int]]) -> list[tuple[int, bytes]]:
@@ -90,13 +117,14 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
     listener = worker.listeners.get(cookie)
     if details[0] == _ROUTE:
         opened.admit(fd)
+    elif details[0] == _LOCAL:
+        _resume_local(worker, fd, *details[1:])
     elif listener is None:
         reset(socket_of(fd))
     elif details[0] == _NOTE:
         accept.await_late_note(worker, fd)
     elif details[0] == _QUEUE_SPACE:
-        note = Note._make(bytes.fromhex(value) if isinstance(value, str) else value for value in details[1:])
-        arrivals.deliver(worker, listener, socket_of(fd), note)
+        arrivals.deliver(worker, listener, socket_of(fd), _decode_note(details[1:]))
     else:
         try:
             address = view(fd).getpeername()[:2]
@@ -104,3 +132,16 @@ def resume(worker: Worker, arrivals: Arrivals, opened: OpenedPorts, fd: int, dat
             os.close(fd)
             return
         arrivals.admit(worker, listener, socket_of(fd), address, bytes.fromhex(details[1]))
+
+
+def _resume_local(
+    worker: Worker, fd: int, encoded_row: str, fields: list[Any], cookie: int = 0, finder: Sequence[Any] = ()
+) -> None:
+    row, note = read_service(bytes.fromhex(encoded_row)), _decode_note(fields)
+    if (end := worker.ends.get(cookie)) is not None:
+        theirs = socket.socket(fileno=fd)
+        full_queue.QueuedConnect(worker, row, note, end, theirs, SocketFinder(*finder), lambda row, code: None)
+        return
+    if not cookie:
+        full_queue.put(worker, row, fd, note)
+    os.close(fd)

@@ -19,7 +19,8 @@ def key_of(program: int) -> str:
 
 def encode(end: End) -> list[Any]:
     names = [(address.hex(), port) for address, port in (end.local, end.peer)]
-    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed]
+    options = [(*key, value.hex()) for key, value in end.options.items()]
+    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, options]
 
 
 def write(ends: list[list[Any]], threads: list[int]) -> int:
@@ -36,7 +37,9 @@ def read(fd: int) -> tuple[list[End], list[int]]:
         file.seek(0)
         encoded, threads = json.load(file)
     ends = []
-    for cookie, program, kind, family, server, names, closed in encoded:
+    for cookie, program, kind, family, server, names, closed, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
         ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
+        for level, name, value in rest[0] if rest else ():  # released versions pass no options
+            ends[-1].options[level, name] = bytes.fromhex(value)
     return ends, threads

@@ -1,7 +1,10 @@
 """Makes a listener's socket options available to other workers, and to the worker that replaces this one.
 
-The program listens on a Unix socket. Its options are also set on the TCP socket that it originally bound (`native`),
-which the supervisor holds, and are read back from that by the next worker. SO_RCVBUF is also published, because it
+The program listens on a Unix socket. Its options are stored in a file for the next worker. The common ones are also
+set on the TCP socket that it originally bound (`native`), which the supervisor holds. They are read back from that if
+there is no file: a released version wrote none, or the listener has come from another run directory.
+
+SO_RCVBUF is also published, because it
 sets the receive window in a handshake that the client's worker makes (`transports.tcp`). It is stored as the target of
 a symbolic link below the run directory, which is the current directory.
 """
@@ -12,10 +15,15 @@ import os
 import socket
 from contextlib import suppress
 from socket import IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SOL_SOCKET
+from typing import Any
+
+import msgpack
 
 from appswitch.linux import sockopt
 from appswitch.linux.sockopt import SO_BUF_LOCK, SO_OOBINLINE, SO_RCVBUF, SO_RCVLOWAT, SO_REUSEADDR, SO_SNDBUF
 from appswitch.linux.view import View, view
+from appswitch.model.service import Service
+from appswitch.table.codec import encode_service, read_service
 from appswitch.table.ends import Options
 from appswitch.trap.program import read_options
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX, Listener, apply_options
@@ -56,21 +64,67 @@ def save(listener: Listener, key: tuple[int, int], value: bytes) -> None:
     """Save an option that the program has set successfully after listen()."""
     if listener.native >= 0 and (key in _COMPARED or key in BUFFER_LOCKS):
         apply_options(view(listener.native), {key: value})
+    persist(listener)
+
+
+def persist(listener: Listener) -> None:
+    """Write what the next worker cannot learn from the listener's sockets. Another worker's listener is skipped."""
+    if listener.native < 0:
+        return
+    options, path = list(listener.options.items()), _state_path(listener.cookie)
+    state = encode_service(listener.row), options, listener.inherited, listener.holder, listener.replaced_cookie
+    try:
+        with open(f"{path}.new", "wb") as file:
+            file.write(msgpack.packb(state))
+        os.rename(f"{path}.new", path)
+    except OSError:  # the disk is full
+        forget(listener.cookie)
+
+
+def forget(cookie: int) -> None:
+    """Remove the file of the listener with this SO_COOKIE."""
+    for path in (_state_path(cookie), f"{_state_path(cookie)}.new"):
+        with suppress(OSError):
+            os.unlink(path)
+
+
+def last_row(cookie: int) -> Service | None:
+    """Return the row that a listener had in the service table, even if it has been shut down since."""
+    return read_service(state[0]) if (state := _read_state(cookie)) else None
+
+
+def _read_state(cookie: int) -> tuple[Any, ...]:
+    with suppress(OSError), open(_state_path(cookie), "rb") as file:
+        return tuple(msgpack.unpackb(file.read(), use_list=False))
+    return ()
+
+
+def _state_path(cookie: int) -> str:
+    return f"state/listener-{cookie}"
 
 
 def recover(listener: Listener) -> None:
     """Restore the options of a listener that an earlier worker created."""
     if listener.native < 0:
         return
-    native = view(listener.native)
-    with socket.socket(listener.family) as new:
+    if state := _read_state(listener.cookie):
+        _, items, inherited, listener.holder, listener.replaced_cookie, *_ = state
+        options, listener.inherited = dict(items), list(inherited)
+    else:
+        options = _changed_options(view(listener.native), listener.family)
+        listener.inherited = take_inherited(view(listener.native), options)
+    listener.options = options
+    publish_window(listener.cookie, options)
+
+
+def _changed_options(native: View, family: int) -> Options:
+    """Return the common options in which a socket differs from a new one."""
+    with socket.socket(family) as new:
         defaults = read_options(new, _COMPARED)
     options = {key: value for key, value in read_options(native, _COMPARED).items() if value != defaults.get(key)}
     locks = native.getsockopt(SOL_SOCKET, SO_BUF_LOCK)
     options |= read_options(native, (key for key, bit in BUFFER_LOCKS.items() if locks & bit))
-    listener.inherited = take_inherited(native, options)
-    listener.options = options
-    publish_window(listener.cookie, options)
+    return options
 
 
 def publish_window(cookie: int, options: Options) -> None:

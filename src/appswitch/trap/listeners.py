@@ -37,7 +37,7 @@ from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
-from appswitch.trap.reserved_ports import ReservedPorts, key_of
+from appswitch.trap.reserved_ports import ReservedPorts, cookie_in, key_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.waiting_calls import PendingCalls
@@ -180,6 +180,7 @@ class Listeners:
         self._register(listener)
         self.accepting.watch(listener)
         self.real_ports.open(listener)
+        listener_options.persist(listener)
         listener_options.publish_window(listener.cookie, listener.options)
         self.sweep_soon()
 
@@ -207,17 +208,38 @@ class Listeners:
             if row.cookie not in live:
                 self.drop(listener)
             else:
-                listener_options.recover(listener)
+                self._recover_options(listener)
                 self.real_ports.resume(listener)
+        self._recover_shut_down(stored, live)
         # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
         for key, (native_fd, *others) in stored.items():
             with socket.socket(fileno=native_fd) as native:
                 self.reserved_ports.forget(key, program.number, native.getsockname()[1])
+            listener_options.forget(cookie_in(key))
             if others:  # the real port, and its replay-protection state
                 real_port.close(others.pop(0))
             for fd in others:
                 os.close(fd)
         self.sweep_soon()
+
+    def _recover_options(self, listener: Listener) -> None:
+        listener_options.recover(listener)
+        listener_options.persist(listener)
+        if listener.replaced_cookie:
+            self.mark_replacement(listener, listener.replaced_cookie)
+
+    def _recover_shut_down(self, stored: dict[str, list[int]], live: dict[int, bool]) -> None:
+        """Take from `stored` the listeners that were shut down. They have no row, but may listen() again."""
+        for cookie in [cookie for cookie, is_up in live.items() if not is_up] if stored else ():
+            if key_of(cookie) in stored and (row := listener_options.last_row(cookie)) is not None:
+                native, *closed_real_port = stored.pop(key_of(cookie))
+                for fd in closed_real_port:
+                    os.close(fd)
+                listener = self._from_row(row, native)
+                listener.row = replace(row, state=DOWN, real=("", 0), epoch=b"")
+                self._register(listener)
+                self._recover_options(listener)
+                listener_options.withdraw_window(cookie)
 
     def reopen(self) -> None:
         """Reopen all real ports, because this host joined or left a cluster, or changed its address."""
@@ -255,6 +277,7 @@ class Listeners:
             if listener.native >= 0:
                 os.close(listener.native)
                 listener.native = -1
+            listener_options.forget(listener.cookie)
             self.reserved_ports.forget(key_of(listener.cookie), listener.program, listener.name[1])
 
     def _drop_in_batches(self, listeners: Iterable[Listener]) -> None:

@@ -32,6 +32,7 @@ from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
 from appswitch.table.ends import INITIAL_SIZE, TCP
 from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
+from appswitch.trap.call_state import CallState
 from appswitch.trap.calls import HANDLERS, accept, detached_route
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators import Generator
@@ -48,6 +49,7 @@ from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSetting
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.supervisor_link import SupervisorLink
+from appswitch.trap.touched_log import TouchedLog
 from appswitch.trap.tracing.generator import TracingGenerator
 from appswitch.trap.tracing.sink import Sink
 from appswitch.trap.transports import remote
@@ -97,6 +99,8 @@ class WorkerLoop:
         self._kernel = KernelCalls(self._worker, supervisor)
         self._queue_export = QueueExport(self._worker)
         self._idle = IdleReport(self._worker, supervisor)
+        self._call_state = CallState(self._worker)
+        self._touched = TouchedLog(settings.touched, self._worker.programs, self._worker.table.program)
         self._by_fd: dict[int, TrappedProgram] = {}
         #: Event handles of the programs that are not in `_by_fd`, by program.
         self._watches: dict[int, int] = {}
@@ -118,6 +122,7 @@ class WorkerLoop:
         for connect in list(self._worker.background.values()):
             self._events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
         self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._published, self._opened)
+        self._events.guard(self._call_state.save)
         os._exit(0)
 
     def run(self, terminated: int) -> NoReturn:
@@ -222,6 +227,7 @@ class WorkerLoop:
             assert message.engine is not None
             program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
         self._worker.programs[program.number] = program
+        self._touched.attach(program)
         self._idle.programs_changed()
         if message.fallback is not None:
             self._kernel.attach(program, message.hooks, message.fallback, message.tcp_tables)
@@ -251,6 +257,7 @@ class WorkerLoop:
         program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
         stored = self._stored.pop(program.number, {})
         self._recover_ends(program, stored)
+        self._call_state.restore(program)
         undelivered = handover.take(self._supervisor, stored)
         unix_listeners = inbound.take_stored(stored)
         if fds := stored.pop(bound_ports.key_of(program.number), None):

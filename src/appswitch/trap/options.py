@@ -106,7 +106,8 @@ class WorkerSettings:
     """The settings of one worker. Its files are below the run directory, which is also its working directory.
 
     `listeners_per_user` does not apply to root or the switch's owner. A worker that is `on_demand` exits when idle.
-    The properties are paths: `ends` records connected sockets, `turns` round-robin positions, `pending` open calls.
+    The properties are paths: `ends` records connected sockets, `turns` round-robin positions, `pending` open calls,
+    and `touched` the options that were set on unconnected sockets.
     """
 
     run_dir: str
@@ -131,6 +132,10 @@ class WorkerSettings:
     @property
     def others_ends(self) -> list[str]:
         return [f"{self.run_dir}/state/ends-{index}" for index in range(self.workers) if index != self.index]
+
+    @property
+    def touched(self) -> str:
+        return f"{self.run_dir}/state/touched-{self.index}"
 
     @property
     def turns(self) -> str:

@@ -9,7 +9,7 @@ import errno
 import mmap
 import os
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from socket import SOL_SOCKET, socket
 
@@ -108,6 +108,8 @@ class TrappedProgram:
         nested_namespaces[self._namespace] = False
         #: The options set on unconnected sockets, by cookie. connect() copies them to the replacement socket.
         self.touched: OrderedDict[int, set[tuple[int, int]]] = OrderedDict()
+        #: Called with the cookie, level and name of each such option, to record it for the next worker.
+        self.on_touch: Callable[[int, int, int], None] = lambda cookie, level, name: None
         #: Sockets whose non-blocking connect() was refused. The next connect() reports that.
         self.refused: set[int] = set()
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
@@ -292,6 +294,7 @@ class TrappedProgram:
         self.touched.setdefault(cookie, set()).add((level, name))
         if len(self.touched) > _MAX_TRACKED_SOCKETS:
             self.touched.popitem(last=False)
+        self.on_touch(cookie, level, name)
 
     def touched_options(self, cookie: int, sock: Borrowed) -> dict[tuple[int, int], bytes]:
         """Return the current values of the options that `touch` recorded for a socket, and forget the record."""

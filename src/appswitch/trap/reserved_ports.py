@@ -74,3 +74,8 @@ class ReservedPorts:
 def key_of(cookie: int) -> str:
     """Return the key under which the supervisor stores a listener's native socket."""
     return f"native-{cookie}"
+
+
+def cookie_in(key: str) -> int:
+    """Return the listener's SO_COOKIE in a result of `key_of`."""
+    return int(key.rpartition("-")[2])

@@ -8,6 +8,7 @@ from __future__ import annotations
 import _socket
 import os
 from collections.abc import Callable
+from typing import Any
 
 from appswitch.linux import pidfd, procfs, sleepers
 from appswitch.linux.seccomp import Call
@@ -25,6 +26,10 @@ class SocketFinder:
         """Return a finder for a socket that is being installed at the number of the call's first argument."""
         number, inode = as_int(call.a0), os.fstat(sock.fileno()).st_ino
         return cls(procfs.network_namespace(call.tid), inode, (program.group(call.tid), number), (call.tid, number))
+
+    def arguments(self) -> list[Any]:
+        """Return the arguments that make the same finder in another process."""
+        return [self._namespace, self._inode, *self._hints]
 
     def copy(self, may_exist: Callable[[], bool] = lambda: True) -> int:
         """Return a copy of the socket, or -1 if it is closed. All processes are searched only if `may_exist()`."""

@@ -138,6 +138,21 @@ class PendingCalls:
         for slot in slots:
             self._slots[slot] = 0
         self._left_over = sorted({stored[slot] & _TID for slot in slots})
+        #: The deadlines of the previous worker's parked calls, by thread and SO_COOKIE.
+        self.inherited_deadlines: dict[tuple[int, int], float] = {}
+        self._deadlines: dict[WaitingCall, tuple[int, float]] = {}
+
+    def time_out(self, waiting: WaitingCall, cookie: int, deadline: float, code: int) -> None:
+        """Fail a call on this socket at its deadline. One that the previous worker parked keeps its first deadline."""
+        if deadline < math.inf:
+            deadline = min(deadline, self.inherited_deadlines.pop((waiting.call.tid, cookie), deadline))
+            self._deadlines[waiting] = cookie, deadline
+            waiting.at_end(lambda: self._deadlines.pop(waiting))
+            waiting.until(deadline, code)
+
+    def deadlines(self) -> list[tuple[int, int, float]]:
+        """Return the thread, the socket's SO_COOKIE and the deadline of each call that `time_out` is to fail."""
+        return [(waiting.call.tid, *entry) for waiting, entry in self._deadlines.items()]
 
     def left_over(self) -> list[int]:
         """Return the threads that the previous worker left unanswered, on the first call only."""

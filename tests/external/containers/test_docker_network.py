@@ -166,6 +166,27 @@ def test_containers_survive_replacement_of_the_switchs_processes(docker: Machine
         docker.until(f"./probe ask {protocol} {hosts[0].address} 7007 | grep ^10.77")
 
 
+@pytest.mark.parametrize("own_port", [0, 5004])
+def test_a_stream_to_a_container_outlasts_the_relay(docker: Machine, hosts: Hosts, own_port: int) -> None:
+    name = f"viewer{own_port}"
+    with hosts[1].namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as server:
+        server.settimeout(DEADLINE)
+        server.bind((hosts[1].address, 0))
+        docker.sh(
+            f"{RUN} -d --name {name} {BOX} probe subscribe {hosts[1].address} {server.getsockname()[1]} {own_port}"
+        )
+        server.connect(server.recvfrom(100)[1])  # so that an ICMP error fails the next call
+        for _ in range(5):
+            server.send(b"echo")
+            assert server.recv(100) == b"echo"
+        relay = pid_of(docker, "relay")
+        docker.sh(f"kill -9 {relay}")
+        docker.until(f"! kill -0 {relay}")
+        server.send(b"echo")
+        assert server.recv(100) == b"echo"
+    docker.sh(f"docker rm -f {name}")
+
+
 def test_containers_outlive_dockerd(docker: Machine) -> None:
     dockerd.stop(docker)
     said = docker.sh("appswitch run --ip 10.2.2.2 -- ./probe ask tcp echo 7")

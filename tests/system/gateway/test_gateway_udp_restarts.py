@@ -3,12 +3,16 @@
 import os
 import select
 import signal
-from contextlib import ExitStack, suppress
+import socket
+from contextlib import ExitStack, closing, suppress
 from functools import partial
 from socket import SOCK_DGRAM
 
+import dnslib
 import pytest
 
+from support.hosts import Hosts
+from support.modes import MODES
 from support.needs import kernel_has_tcx
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
@@ -57,8 +61,8 @@ class InProgram:
 class Outside:
     """A socket of the machine outside."""
 
-    def __init__(self, edge, stack, address):
-        self.sock = stack.enter_context(edge.new_socket(address, SOCK_DGRAM))
+    def __init__(self, sock, address):
+        self.sock = sock
         self.sock.bind((address, 0))
         self.address, self.read = self.sock.getsockname()[:2], partial(read, self.sock)
         self.connect, self.sendto = self.sock.connect, self.sock.sendto
@@ -100,7 +104,7 @@ class Stream:
 @pytest.fixture
 def outside(edge):
     with ExitStack() as stack:
-        yield partial(Outside, edge, stack)
+        yield lambda address: Outside(stack.enter_context(edge.new_socket(address, SOCK_DGRAM)), address)
 
 
 @pytest.fixture
@@ -207,3 +211,37 @@ def test_only_earlier_peers_that_policy_allows_get_in(edge, program, outside):
             return True
 
     wait_until(is_refused, lambda: "the closed socket's port to be released")
+
+
+@pytest.mark.parametrize("server", ["127.0.0.1", "192.0.2.53"], ids=["loopback", "device"])
+def test_a_dns_query_that_waits_for_its_server_is_answered(edge, program, server):
+    client, query = program(edge.g1), dnslib.DNSRecord.question(f"slow{len(server)}.test")
+    with edge.new_socket(OUTSIDE4, SOCK_DGRAM) as resolver:
+        resolver.bind((OUTSIDE4, 53))
+        client(f"s = udp(); s.sendto({bytes(query.pack())!r}, ({server!r}, 53))")
+        _, first_relay = resolver.recvfrom(512)
+        restart(edge.g1, "relay")
+        while (received := resolver.recvfrom(512))[1] == first_relay:
+            pass
+
+        def is_answered():
+            nonlocal received
+            resolver.sendto(dnslib.DNSRecord.parse(received[0]).reply().pack(), received[1])
+            if select.select([resolver], [], [], 0)[0]:  # the first relay may have asked twice
+                received = resolver.recvfrom(512)
+            return client("bool(select.select([s], [], [], 0.1)[0])")
+
+        wait_until(is_answered, edge.g1.describe)
+    assert client("int.from_bytes(s.recv(512)[:2])") == query.header.id
+
+
+def test_an_ordinary_users_switch_keeps_a_stream(appswitch_command, program):
+    with closing(Hosts(2, appswitch_command, mode=MODES[1])) as hosts:
+        hosts[0].up()
+        with hosts[1].namespace.call(lambda: socket.socket(type=SOCK_DGRAM)) as sock:
+            server = Outside(sock, hosts[1].address)
+            stream = Stream("own", InProgram(actor := program(hosts[0])), server, server.address)
+            hosts[0].cli("up", "--upgrade")
+            stream.check("upgraded")
+            stream.check_source()
+            actor.close()

@@ -53,7 +53,7 @@ class Snapshot:
             pids = memoryview(Path(run_dir.pids).read_bytes()).cast("Q")
             items["pids"] = StoredItem({"pids": [pid for pid in pids if pid]})
             for path in Path(run_dir.state).glob("ends-*"):
-                for end in read_ends(str(path)):
+                for end in read_ends(str(path), with_options=True):
                     ends[end.program].append(inheritance.encode(end))
             for path in Path(run_dir.state).glob("pending-*[0-9]"):
                 for thread, number in waiting_calls.unanswered(str(path)).items():

@@ -28,7 +28,7 @@ from appswitch.trap.transports.background import BackgroundConnect, DetachedConn
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 
-#: Which options were set is not stored, so the next worker copies those that programs commonly set.
+#: Released versions do not store which options were set, so those that programs commonly set are always copied.
 _COMMON_OPTIONS = [
     (_socket.IPPROTO_IP, _socket.IP_TOS),
     *((_socket.IPPROTO_TCP, name) for name in (_socket.TCP_NODELAY, _socket.TCP_USER_TIMEOUT)),
@@ -96,7 +96,7 @@ def recover(worker: Worker, program: TrappedProgram, placeholders: Mapping[int, 
 
 
 def _recover(worker: Worker, program: TrappedProgram, end: End, finder: SocketFinder, sock: _socket.socket) -> None:
-    end.in_progress, end.options = False, read_options(sock, _COMMON_OPTIONS)
+    end.in_progress, end.options = False, read_options(sock, [*end.options, *_COMMON_OPTIONS])
     try:
         peer = placeholder.new_peer(placeholder.peer_port(sock))
     except OSError:

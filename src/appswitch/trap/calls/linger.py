@@ -19,7 +19,7 @@ from appswitch.linux.view import release, view
 from appswitch.peer import unix_reset
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.table.ends import UNIX, End
-from appswitch.trap import options, sigpipe
+from appswitch.trap import listener_options, options, sigpipe
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.sockets import Listener
@@ -58,7 +58,8 @@ def _set_inherited(worker: Worker, listener: Listener, value: bytes) -> None:
     others = [option for option in listener.inherited if option[:2] != (SOL_SOCKET, SO_LINGER)]
     listener.inherited = [*others, (SOL_SOCKET, SO_LINGER, value)]
     if listener.native >= 0:
-        view(listener.native).setsockopt(SOL_SOCKET, SO_LINGER, value)  # for the next worker
+        view(listener.native).setsockopt(SOL_SOCKET, SO_LINGER, value)  # for a successor of the program
+    listener_options.persist(listener)
     if value == RESET_AT_CLOSE:
         sigpipe.set_transport(worker, listener, options.TCP)
 

@@ -99,11 +99,15 @@ def _listen_again(
     native = view(os.dup(existing.native))
     try:
         options, inherited = existing.options, existing.inherited
+        for level, name, value in inherited:  # the new Unix listener gets these from the native socket
+            if _try_set(native, level, name, value):
+                program.touch(existing.native_cookie, level, name)
         worker.listeners.drop(existing)
         _create_listener(worker, program, call, native, held, existing.family, backlog)
         if (successor := worker.listeners.replacement_for(cookie_of(native))) is not None:
             worker.listeners.mark_replacement(successor, existing.cookie)
             successor.options, successor.inherited = options, inherited
+            listener_options.persist(successor)
             listener_options.publish_window(successor.cookie, options)
     finally:
         release(native)
@@ -244,6 +248,7 @@ def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Liste
     caller_fd = as_int(call.a0)
     program.exchange(call, caller_fd, native.fileno(), sock.fileno())
     listener.holder = program.group(call.tid), caller_fd
+    listener_options.persist(listener)
     return sock
 
 

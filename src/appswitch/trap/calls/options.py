@@ -85,19 +85,19 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) in SUPPORTED_BY_UNIX:
         listener = worker.listeners.known(cookie)
         if listener is not None and name != SO_PRIORITY:
-            listener.inherited.append((level, name, value))
+            others = [option for option in listener.inherited if option[:2] != (level, name)]
+            listener.inherited = [*others, (level, name, value)]
+            listener_options.persist(listener)
         program.proceed(call)
         return
     if (level, name) == _NODELAY and length >= 4:
-        options[_NODELAY] = int(any(value[:4])).to_bytes(4, "little")
-        if listening and (listener := worker.listeners.get(cookie)):
-            listener_options.save(listener, _NODELAY, options[_NODELAY])
+        _store(worker, cookie, options, _NODELAY, int(any(value[:4])).to_bytes(4, "little"))
         program.reply(call)
         return
     if (level, name) == _BINDTODEVICE:
         if value.rstrip(b"\0") not in _DEVICES:
             raise Failure(errno.ENODEV)  # do not reveal whether the host has such a device
-        options[_BINDTODEVICE] = value
+        _store(worker, cookie, options, _BINDTODEVICE, value)
         program.reply(call)
         return
     try:
@@ -108,12 +108,19 @@ def setsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if (level, name) == _TOS and options.get(_TOS, _UNSET) != effective:
             with program.socket_of(call) as sock:
                 sock.setsockopt(SOL_SOCKET, SO_PRIORITY, _PRIORITY_OF_TOS[(effective[0] & 0x1E) >> 1])
-        options[level, name] = effective
-        if listening and (listener := worker.listeners.get(cookie)):
-            listener_options.save(listener, (level, name), effective)
+        _store(worker, cookie, options, (level, name), effective)
         if listening and (level, name) == listener_options.RECEIVE_BUFFER:
             listener_options.publish_window(cookie, options)
     program.reply(call)
+
+
+def _store(worker: Worker, cookie: int, options: Options, key: tuple[int, int], value: bytes) -> None:
+    """Change an emulated option of a connection or a listener, also for the next worker."""
+    options[key] = value
+    if (listener := worker.listeners.get(cookie)) is not None:
+        listener_options.save(listener, key, value)
+    else:
+        worker.ends.persist_options(cookie)
 
 
 def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:

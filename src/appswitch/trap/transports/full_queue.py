@@ -59,7 +59,9 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
         tcp.connect(attempt, lambda fd, note: _deliver_later(worker, row, os.dup(fd), note), note)
     else:
         parked = worker.pending.park(attempt.program, attempt.call)
-        parked.until(deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
+        worker.pending.time_out(
+            parked, attempt.cookie, deadline_of(attempt.sock, socket.SO_SNDTIMEO), errno.EINPROGRESS
+        )
         worker.backlog_waiters.wait(row.cookie, lambda: parked.resume(retry))
 
 
@@ -88,6 +90,7 @@ class QueuedConnect:
 
     def __post_init__(self) -> None:
         self.worker.connecting[self.end.cookie] = self
+        self.end.closed = False
         self.worker.ends.persist_closed(self.end.cookie)  # if the worker dies, the connection must count as closed
         self._wait_for_space()
 
@@ -97,7 +100,7 @@ class QueuedConnect:
     def park(self, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
         """Park a blocking connect() on this socket until the outcome is known."""
         waiting = self.worker.pending.park(program, call)
-        waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
+        self.worker.pending.time_out(waiting, self.end.cookie, deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)
         waiting.at_end(lambda: self.blocked_calls.remove(waiting))
         self.blocked_calls.append(waiting)
 

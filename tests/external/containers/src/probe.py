@@ -82,6 +82,19 @@ def converse(host, port, source=""):
             time.sleep(0.05)
 
 
+def subscribe(host, port, own_port="0"):
+    """Send one datagram, and print those that arrive. Each is echoed if it says so."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock:
+        if int(own_port):
+            sock.bind(("", int(own_port)))
+        sock.sendto(b"play", (host, int(port)))
+        while True:
+            said, peer = sock.recvfrom(100)
+            print(said.decode(), flush=True)
+            if said == b"echo":
+                sock.sendto(said, peer)
+
+
 def dig(name, server="127.0.0.11", protocol="udp"):
     """Print the sorted addresses of a name, or `unknown`."""
     labels = b"".join(bytes([len(label)]) + label.encode() for label in name.split("."))
