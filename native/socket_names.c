@@ -24,7 +24,8 @@ bool handle_getpeername(struct call *call)
     if (!end || IS(end, closed) || contains(FINAL(GET(core.worker, connecting)), cookie))
         return false;
     union address real;
-    if (GET_INT(end, kind) != UNIX && getpeername(sock, &real.any, &(socklen_t){sizeof real}))
+    if (GET_INT(end, kind) == UNIX ? poll_readable(sock, 0) & POLLERR
+                                   : getpeername(sock, &real.any, &(socklen_t){sizeof real}))
         return false;
     return answer_with_name(call, sock, end, GET(end, peer));
 }

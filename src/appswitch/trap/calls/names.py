@@ -7,6 +7,7 @@ A record can be lost, for example if a worker died while the disk was full. The 
 from __future__ import annotations
 
 import errno
+import select
 import socket
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
@@ -14,6 +15,7 @@ from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release
 from appswitch.model.address import is_loopback, is_v4, pack
+from appswitch.peer import handoff
 from appswitch.peer.handoff import Peers
 from appswitch.peer.tcp import is_connecting
 from appswitch.table.ends import TCP, UNIX, End
@@ -48,7 +50,7 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
         end = end_or_blank(worker, program, sock)
         if end is None and worker.listeners.of(cookie, sock) is not None:
             raise Failure(errno.ENOTCONN)
-        connected = end is None or end.kind == UNIX or _is_connected(sock)
+        connected = end is None or (not _was_reset(sock) if end.kind == UNIX else _is_connected(sock))
         if not connected and (pending := worker.background.get(cookie) or worker.remote_connects.get(cookie)):
             connected = pending.promised and is_connecting(sock)  # promised: SO_ERROR has already reported success
     finally:
@@ -60,6 +62,10 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
         raise Failure(errno.ENOTCONN)
     program.write_sized(call, call.a1, call.a2, sockaddr.encode(end.family, *end.peer))
     program.reply(call)
+
+
+def _was_reset(sock: Borrowed) -> bool:
+    return bool(handoff.poll_now(sock.fileno()) & select.POLLERR)
 
 
 def _is_connected(sock: Borrowed) -> bool:

@@ -47,7 +47,7 @@ def seen_by_poll_and_so_error():
     linger(server)
     server.close()
     await_end(client)
-    return poll(client), client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+    return poll(client), told(client.getpeername), client.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
 
 
 @scene
