@@ -72,7 +72,12 @@ def released(place: Path, version: str = "0.1.0") -> None:
     if not _has_released():
         pytest.skip(f"there is not {NO_RELEASED}")
     place.mkdir()
-    archive = subprocess.run([*_GIT, "archive", RELEASES[version], "src"], stdout=subprocess.PIPE, check=True)
+    extract(place, version, "src")
+
+
+def extract(place: Path, version: str, *paths: str) -> None:
+    """Put these files and folders of a released version there."""
+    archive = subprocess.run([*_GIT, "archive", RELEASES[version], *paths], stdout=subprocess.PIPE, check=True)
     subprocess.run(["tar", "-x", "-C", place], input=archive.stdout, check=True)
 
 

@@ -52,8 +52,13 @@ class HookConflict(OSError):
     """Another tool's hook excludes ours. `strerror` names it, and says what to do."""
 
 
-def load() -> list[int]:
-    """Create the maps and load the programs. Return their descriptors for `Hooks`. Raises OSError on failure."""
+def load(running: Sequence[int] = ()) -> list[int]:
+    """Return new descriptors of the maps and programs, for `Hooks`. Raises OSError on failure.
+
+    `running` is the set that is in use, if any. A released version's set lacks a map: only its maps are shared.
+    """
+    if len(running) == len(layout.MAPS) + len(_PROGRAMS):
+        return list(map(os.dup, running))
     objects = [path.read_bytes() for path in OBJECT_DIRECTORY.glob("*.o")]
     if not objects:
         raise OSError(errno.ENOENT, NOT_BUILT)
@@ -63,11 +68,16 @@ def load() -> list[int]:
             on_failure.callback(os.close, fd)
             return fd
 
+        maps = {
+            name: close_on_failure(os.dup(fd))
+            for name, fd in zip(layout.MAPS, running[: -len(_PROGRAMS)], strict=False)
+        }
         # "programs" is a map of maps, which needs a template of its inner maps.
         with libc.closing_fd(BpfMap.create("as_routes", layout.ROUTES._replace(max_entries=1)).fd) as routes:
-            maps = {
+            maps |= {
                 name: close_on_failure(BpfMap.create(f"as_{name}", spec, routes if name == "programs" else 0).fd)
                 for name, spec in layout.MAPS.items()
+                if name not in maps
             }
         code = {name: text for elf in objects for name, text in loader.read_object(elf, maps).items()}
         programs = [
@@ -176,7 +186,7 @@ class Hooks:
         """Set the gate that admits clients to a port's backstop once its listener has closed. None admits nobody."""
         if gate is None:
             self.gate_map.delete(layout.backstop_key(port))
-        elif self._listeners is not None:
+        else:
             self.gate_map.put(layout.backstop_key(port), gate.packed())
 
     def gate(self, port: int) -> Gate | None:

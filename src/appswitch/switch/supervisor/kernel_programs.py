@@ -58,7 +58,8 @@ class KernelPrograms:
         self._waiting: dict[int, Callable[[], object]] = {}
 
     def _hooks(self) -> list[int]:
-        return next((each.fds["hooks"] for each in self._registry.attached() if each.fds.get("hooks")), [])
+        """Return the newest hooks in use. Those of a released version have fewer maps."""
+        return max((each.fds.get("hooks", []) for each in self._registry.attached()), key=len, default=[])
 
     def is_wanted(self) -> bool:
         """Return whether a running program needs the compiler."""
@@ -80,7 +81,7 @@ class KernelPrograms:
             )
         hook_fds: list[int] = []
         try:
-            hook_fds.extend(map(os.dup, shared) if (shared := self._hooks()) else hooks.load())
+            hook_fds.extend(hooks.load(self._hooks()))
             hooks.Hooks(hook_fds).attach(fds["cgroup"][0], entry.number, entry.identity, view(fds["fallback"][0]))
         except OSError as error:
             self._loop.close_later(hook_fds)

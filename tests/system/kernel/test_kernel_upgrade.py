@@ -1,0 +1,35 @@
+"""Programs with the hooks of the released version, beside those that start after an upgrade."""
+
+import subprocess
+import sys
+
+from support import needs
+from support.released import Versions, use
+from system.kernel.using import need_hooks, transport
+
+
+def test_old_programs_keep_working_and_new_ones_get_new_hooks(hosts, kernel_on, appswitch_command, public):
+    need_hooks()
+    needs.need("clang")
+    versions, place = Versions(appswitch_command, public, "0.3.0"), public / "released-0.3.0"
+    needs.extract(place, "0.3.0", "native/bpf", "tools/build_bpf.py")
+    subprocess.run([sys.executable, place / "tools/build_bpf.py"], check=True)
+    [host] = hosts(1)
+    use(host, versions.released)
+    host.up("--workers", "1")
+    old = kernel_on(host, "old")
+    old("greet(listen(80), 'old'); early = socket(); early.bind(('127.0.0.1', 81))")
+    use(host, versions.today)
+    host.cli("up", "--upgrade")
+
+    new = kernel_on(host, "new")
+    new("greet(listen(80), 'new'); own = listen(81)")
+    for client in (old, new):
+        assert client("hear('old', 80), hear('new', 80)") == ["old", "new"]
+        assert [transport(host, client, server) for server in ("old", "new")] == ["kernel"] * 2
+        client("lock = socket(); lock.bind(('', 4000))")
+        assert client.errno("socket().bind(('', 4000))") == "EADDRINUSE"
+    assert old("early.listen() or call('127.0.0.1', 81).getpeername()") == ["127.0.0.1", 81]
+    assert new("call('127.0.0.1', 81, bind=('127.0.0.2', 0)) and take(own)[1][0]") == "127.0.0.2"
+    old.close()
+    assert kernel_on(host)("hear('new', 80)") == "new"
