@@ -47,11 +47,22 @@ struct namespaces {
     int user, mounts, network, root, directory;
 };
 
+/* The files whose owner ssh or PostgreSQL checks. */
+struct root_files {
+    size_t count;
+    struct root_file {
+        const char *path;
+        struct bytes text;
+        bool needs_copy;
+    } all[128];
+};
+
 struct launch {
     char **arguments; /* those after `run` */
     struct connection control;
     struct recipe recipe;
     struct namespaces namespaces;
+    struct root_files root_files;
     const char *device_kind;
     int ifindex, fds[HANDED_OVER];
 };
@@ -68,6 +79,9 @@ void attach(struct launch *launch);
 
 /* namespaces.c */
 bool build_namespaces(struct launch *launch);
+
+/* root_files.c */
+bool read_root_files(struct root_files *files);
 
 /* device.c */
 bool open_device(struct launch *launch);

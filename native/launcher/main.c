@@ -49,6 +49,8 @@ static void run(char **arguments)
         return;
     if (launch.control.uid && access(path, R_OK)) /* only root's switch can inspect an unreadable program */
         return;
+    if (geteuid() && !read_root_files(&launch.root_files))
+        return;
     if (!prepare_namespaces(&launch) || !enter_namespaces(&launch)) {
         withdraw(&launch);
         return;

@@ -115,10 +115,26 @@ static bool mount_host_files(const char *run_dir, struct bytes hosts_text)
            mount_over("/etc/hosts", hosts);
 }
 
+/* Mount the user's copies of root's files, as launch/root_files.py does. */
+static bool mount_root_files(const char *run_dir, const struct root_files *files)
+{
+    char copy[PATH_MAX];
+    int copies = 0;
+    for (const struct root_file *file = files->all; file < files->all + files->count; file++) {
+        if (!file->needs_copy)
+            continue;
+        snprintf(copy, sizeof copy, "%s/stats/copy%d", run_dir, copies++);
+        if (!write_file(copy, O_CREAT, file->text) || chmod(copy, 0600) || !mount_over(file->path, copy))
+            return false;
+    }
+    return true;
+}
+
 /* Build the namespaces. Steps that a host may not support come first, so they fail before the program is registered. */
 bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
-           mount_host_files(launch->control.run_dir, launch->recipe.hosts);
+           mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
+           mount_root_files(launch->control.run_dir, &launch->root_files);
 }

@@ -1,7 +1,7 @@
 """Prepares the process of `appswitch run` before it executes the user's program.
 
-`namespace_setup` creates the network namespace, `host_files` overrides /etc/hosts and /etc/resolv.conf, and `filter`
-builds the seccomp filter that traps network calls. `confine` applies them all. Every program start waits for these
-imports, so they use only the standard library. Modules with a NamedTuple also avoid postponed annotations, which
-NamedTuple would compile one by one.
+`namespace_setup` creates the network namespace, `host_files` overrides /etc/hosts and /etc/resolv.conf, `root_files`
+copies files whose owner is checked, and `filter` builds the seccomp filter that traps network calls. `confine` applies
+them all. Every program start waits for these imports, so they use only the standard library. Modules with a NamedTuple
+also avoid postponed annotations, which NamedTuple would compile one by one.
 """

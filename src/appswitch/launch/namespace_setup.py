@@ -15,7 +15,7 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.launch import host_files
+from appswitch.launch import host_files, root_files
 from appswitch.linux import device, libc, namespace, netlink, rules
 
 #: The point-to-point device in the program's namespace.
@@ -92,6 +92,7 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
         reason = f"{plan.nameserver} is the address of AppSwitch's resolver: choose another one"
         raise SetupError(errno.EADDRINUSE, reason)
     host_values = [(name, namespace.sysctl(name)) for name in _INHERITED_SYSCTLS]
+    copies = root_files.read() if plan.user else {}
     try:
         namespace.enter(user=plan.user)
     except namespace.NamespaceError as error:
@@ -104,6 +105,8 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
             namespace.set_hostname(plan.hostname)
     with _step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
         host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, plan.addresses[0])
+    if plan.private_dir:
+        root_files.install(copies, plan.private_dir)
     return program_namespace
 
 
