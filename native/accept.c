@@ -44,12 +44,15 @@ static bool answer_accept(const struct call *call, Object waiter, Object listene
 {
     int flags = flags_of(call), family = (int)GET_INT(listener, family);
     Object cookie = cookie_of(end);
-    end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
-    if (note->kind == TCP)
+    uint32_t scope = name_scope(call->program, end, note->client);
+    Object record = end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
+    if (note->kind == TCP) {
+        end_allow_rebinding(record, end);
         track(call->program, end, cookie);
+    }
     if (waiter)
         waiter_leave(listener, waiter);
-    int error = ARGUMENT(call, 1) ? caller_write_name(call, family, note->client) : 0;
+    int error = ARGUMENT(call, 1) ? caller_write_name(call, family, note->client, scope) : 0;
     bool dropped = error && !is_cancelled(error); /* the kernel drops the connection too */
     if (!error) {
         if (flags & SOCK_NONBLOCK)

@@ -106,9 +106,11 @@ int caller_write_value(const struct call *call, const void *value, size_t size)
 }
 
 /* Write an address as accept(), getsockname() and getpeername() do. */
-int caller_write_name(const struct call *call, int family, struct name name)
+int caller_write_name(const struct call *call, int family, struct name name, uint32_t scope)
 {
     union address address;
     socklen_t size = name_encode(&address, family, name);
+    if (family == AF_INET6)
+        address.v6.sin6_scope_id = scope;
     return write_sized(call, 1, &address, size, true);
 }

@@ -75,6 +75,8 @@ bool handle_connect(struct call *call)
         .epoll = -1,
         .started_at = since_boot(),
     };
+    if (is_link_local(attempt.note.server))
+        return false;
     attempt.sock = caller_copy(call, attempt.number);
     attempt.cookie = cookie_of(attempt.sock);
     Object end = lookup(core.ends_by_cookie, attempt.cookie);

@@ -101,7 +101,7 @@ int caller_copy(const struct call *, int number);
 size_t caller_describe(const struct call *, int number, char *text, size_t capacity);
 bool caller_read(const struct call *, uint64_t address, void *to, size_t size);
 int caller_write_value(const struct call *, const void *value, size_t size);
-int caller_write_name(const struct call *, int family, struct name);
+int caller_write_name(const struct call *, int family, struct name, uint32_t scope);
 
 /* sockets.c */
 Object cookie_of(int fd);
@@ -114,12 +114,15 @@ int poll_readable(int fd, int milliseconds);
 bool is_v4(struct name);
 struct name name_decode(const union address *);
 socklen_t name_encode(union address *, int family, struct name);
+bool is_link_local(struct name);
+uint32_t name_scope(Object program, int sock, struct name);
 struct name name_from(Object address, Object port);
 Object name_object(struct name);
 
 /* ends.c */
 Object end_add(Object program, Object cookie, int family, bool server, const struct note *, Object options);
 void end_set_option(Object end, Object key, Object value);
+void end_allow_rebinding(Object end, int sock);
 void end_connected(Object end);
 
 /* handoff.c */

@@ -1,7 +1,7 @@
 /* Registers new connection ends in Ends of table/ends.py, and in its mapped file, which outlives the worker. */
 #include "core.h"
 
-enum { SERVER = 1, CLOSED = 2 };
+enum { SERVER = 1, CLOSED = 2, HIDDEN_REUSE = 64 };
 
 struct record {
     uint64_t cookie;
@@ -55,6 +55,7 @@ Object end_add(Object program, Object cookie, int family, bool server, const str
     SET(end, closed, Py_False);
     SET(end, options, options ? options : keep(PyDict_New()));
     SET(end, to, integer(0)); /* only Python's traces use it */
+    SET(end, binding, integer(0));
     if (!length(free)) {
         SET(end, slot, integer(-1));
         METHOD(core.ends, add, end, boolean(connected)); /* grows the file */
@@ -89,6 +90,18 @@ void end_set_option(Object end, Object key, Object value)
         uint32_t number = number_of(GET(end, options));
         record_at(slot)->options = number;
     }
+}
+
+/* Set SO_REUSEADDR on an accepted TCP socket, as bound_ports.allow_rebinding() does. */
+void end_allow_rebinding(Object end, int sock)
+{
+    if (int_option(sock, SOL_SOCKET, SO_REUSEADDR))
+        return;
+    set_int_option(sock, SOL_SOCKET, SO_REUSEADDR, 1);
+    SET(end, binding, integer(HIDDEN_REUSE));
+    long slot = GET_INT(end, slot);
+    if (slot >= 0)
+        record_at(slot)->flags |= HIDDEN_REUSE;
 }
 
 void end_connected(Object end)

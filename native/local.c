@@ -1,7 +1,9 @@
-/* Connects to a service on this host, by a Unix pair or by TCP inside the client's namespace. It mirrors unix.py and
- * tcp.py in trap/transports/.
+/* Connects to a service on this host, by a Unix pair or by TCP inside the client's namespace. It mirrors unix.py,
+ * tcp.py, acceptors.py and own_port.py in trap/transports/.
  */
 #include "core.h"
+
+#include <sys/stat.h>
 
 #ifndef SO_PASSRIGHTS
 #define SO_PASSRIGHTS 83
@@ -31,47 +33,117 @@ static void fail(const struct attempt *attempt, int error)
 
 /* TCP */
 
-/* Accept the peer of a socket that has just connected to the acceptor. Return -1 if it does not arrive. */
-static int accept_from(int acceptor, int client)
+/* Close any connections in a listener's queue, because the worker did not make them. */
+static void drain(int listener)
 {
-    union address own_name, peer;
-    checked(getsockname(client, &own_name.any, &(socklen_t){sizeof own_name}));
-    do {
-        int theirs = accept4(acceptor, &peer.any, &(socklen_t){sizeof peer}, SOCK_CLOEXEC);
+    int stray;
+    while (poll_readable(listener, 0) == POLLIN && (stray = accept4(listener, NULL, NULL, SOCK_CLOEXEC)) >= 0)
+        close(stray);
+}
+
+static struct name name_of(int sock)
+{
+    union address address;
+    checked(getsockname(sock, &address.any, &(socklen_t){sizeof address}));
+    return name_decode(&address);
+}
+
+/* Accept the peer of the socket with this name, which has just connected. Return -1 if it does not arrive. */
+static int accept_peer(int listener, struct name client)
+{
+    while (poll_readable(listener, LOOPBACK_MS) == POLLIN) {
+        union address address;
+        int theirs = accept4(listener, &address.any, &(socklen_t){sizeof address}, SOCK_CLOEXEC);
         if (theirs < 0 && (errno == EAGAIN || errno == ECONNABORTED))
             continue;
         checked(theirs);
-        if (peer.v4.sin_port == own_name.v4.sin_port)
+        struct name peer = name_decode(&address);
+        if (!memcmp(&peer, &client, sizeof peer))
             return own(theirs);
         close(theirs);
-    } while (poll_readable(acceptor, LOOPBACK_MS) == POLLIN);
+    }
     return -1;
+}
+
+/* Connect to the worker's acceptor. Return the accepted socket or -1, and set `error` to the result of connect(). */
+static int to_acceptor(const struct attempt *attempt, int *error)
+{
+    Object v4 = boolean(is_v4(attempt->note.server));
+    Object acceptor_choice = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
+    Object found = lookup(GET(attempt->call->program, acceptors), item(acceptor_choice, 0));
+    if (!found) {
+        *error = EADDRNOTAVAIL;
+        return -1;
+    }
+    int acceptor = (int)as_int(C_METHOD(found, fileno));
+    drain(acceptor);
+    union address inside;
+    socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(acceptor_choice, 1));
+    *error = connect(attempt->sock, &inside.any, size) ? errno : 0;
+    if (*error && *error != EINPROGRESS)
+        return -1;
+    int theirs = accept_peer(acceptor, name_of(attempt->sock));
+    if (theirs < 0)
+        *error = ECONNREFUSED;
+    return theirs;
+}
+
+static bool is_to_itself(const struct attempt *attempt)
+{
+    return GET_INT(attempt->row, program) == GET_INT(attempt->call->program, number);
+}
+
+/* Return whether the program's only listener at the port has a TCP socket that accepts without waiting for data. */
+static bool has_plain_own_port(const struct attempt *attempt)
+{
+    Object listener = attempt->listener;
+    int native = listener ? (int)GET_INT(listener, native) : -1;
+    return length(attempt->rows) == 1 && native >= 0 && is_own_socket(attempt->call->program, native) &&
+           !int_option(native, IPPROTO_TCP, TCP_DEFER_ACCEPT);
+}
+
+/* Connect without blocking for long, because a filter of the program may drop the SYN. Return the errno, or 0. */
+static int connect_briefly(int sock, const union address *address, socklen_t size)
+{
+    struct timeval saved, brief = {.tv_usec = LOOPBACK_MS * 1000};
+    if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK)
+        return connect(sock, &address->any, size) ? errno : 0;
+    checked(getsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &saved, &(socklen_t){sizeof saved}));
+    checked(setsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &brief, sizeof brief));
+    int error = connect(sock, &address->any, size) ? errno : 0;
+    checked(setsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &saved, sizeof saved));
+    return error == EINPROGRESS ? ETIMEDOUT : error;
+}
+
+/* Like to_acceptor(), for the TCP socket of the program's own listener. A failure leaves the socket unconnected. */
+static int to_own_port(struct attempt *attempt, int *error)
+{
+    int native = (int)GET_INT(attempt->listener, native);
+    drain(native);
+    union address server;
+    *error = connect_briefly(attempt->sock, &server, name_encode(&server, attempt->family, attempt->note.server));
+    struct name client = name_of(attempt->sock);
+    int theirs = !*error || *error == EINPROGRESS ? accept_peer(native, client) : -1;
+    if (theirs < 0) {
+        checked(connect(attempt->sock, &(struct sockaddr){.sa_family = AF_UNSPEC}, sizeof(struct sockaddr)));
+        return -1;
+    }
+    attempt->note.client = client;
+    no_exception(PySet_Add(GET(attempt->call->program, connection_ports), integer(ntohs(attempt->note.server.port))));
+    struct stat owner;
+    checked(fstat(native, &owner));
+    if (owner.st_uid != core.uid && fchown(theirs, owner.st_uid, owner.st_gid))
+        errno = 0; /* the socket then shows the switch's user */
+    return theirs;
 }
 
 static void over_tcp(struct attempt *attempt)
 {
     const struct call *call = attempt->call;
     attempt->note.kind = TCP;
-    Object v4 = boolean(is_v4(attempt->note.server));
-    Object acceptor_choice = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
-    Object found = lookup(GET(call->program, acceptors), item(acceptor_choice, 0));
-    if (!found) {
-        fail(attempt, EADDRNOTAVAIL);
-        return;
-    }
-    int acceptor = (int)as_int(C_METHOD(found, fileno)), stray;
-    while (poll_readable(acceptor, 0) && (stray = accept4(acceptor, NULL, NULL, SOCK_CLOEXEC)) >= 0)
-        close(stray); /* this connection was not made by the worker */
-    union address inside;
-    socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(acceptor_choice, 1));
-    int error = connect(attempt->sock, &inside.any, size) ? errno : 0;
-    if (error && error != EINPROGRESS) {
+    int error, theirs = is_to_itself(attempt) ? to_own_port(attempt, &error) : -1;
+    if (theirs < 0 && (theirs = to_acceptor(attempt, &error)) < 0) {
         fail(attempt, error);
-        return;
-    }
-    int theirs = accept_from(acceptor, attempt->sock);
-    if (theirs < 0) {
-        fail(attempt, ECONNREFUSED);
         return;
     }
     Object end = end_add(call->program, attempt->cookie, attempt->family, false, &attempt->note, NULL);
@@ -92,7 +164,8 @@ static bool unix_is_wanted(const struct attempt *attempt)
         return false;
     Object service_transport = GET(attempt->row, transport),
            call_site = unsigned_integer(call->raw.data.instruction_pointer);
-    bool is_safe = core.buffers_suffice && !is_true(CACHED(dies_of_sigpipe, caller_thread(call), call_site));
+    bool is_safe = core.buffers_suffice && !is_to_itself(attempt) &&
+                   !is_true(CACHED(dies_of_sigpipe, caller_thread(call), call_site));
     return is_true(
         CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
 }
@@ -170,6 +243,8 @@ bool connect_local(struct attempt *attempt)
     if (listener ? contains(GET(listener, options), SUPPORT(RECEIVE_BUFFER)) : has_window(attempt->row))
         return false;
     if (attempt->touched && has_set_any(attempt, SUPPORT(DELAYING)))
+        return false;
+    if (is_to_itself(attempt) && !has_plain_own_port(attempt))
         return false;
     enum registered registered = IMMOVABLE;
     if (unix_is_wanted(attempt)) {

@@ -17,6 +17,7 @@
         X(report) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(description) X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
+        X(connection_ports) \
     CLASS(SeccompGenerator) X(fd) \
     CLASS(Epolls) X(_known) X(_large) X(_round) X(should_skip) \
     CLASS(ProgramOptions) X(transport) X(wait_for) \
@@ -31,14 +32,14 @@
     CLASS(Table) X(_env) \
     CLASS(Environment) X(begin) \
     CLASS(Transaction) X(abort) X(id) \
-    CLASS(Service) X(cookie) X(dual) X(epoch) X(host) X(instance) X(listener) X(real) X(transport) X(uid) \
+    CLASS(Service) X(cookie) X(dual) X(epoch) X(host) X(instance) X(listener) X(program) X(real) X(transport) X(uid) \
     CLASS(Ends) X(_by_cookie) X(_free) X(_map) X(_sets) X(add) X(forget) \
     CLASS(OptionSets) X(number_of) X(numbers) \
     CREATED(End) X(closed) X(cookie) X(family) X(in_progress) X(kind) X(local) X(options) X(peer) X(program) X(server) \
-        X(slot) X(to) \
+        X(slot) X(to) X(binding) \
     CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) \
-        X(inherited) X(number) X(options) X(real_port_fd) X(row) X(waiting) X(windows) \
+        X(inherited) X(native) X(number) X(options) X(real_port_fd) X(row) X(waiting) X(windows) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_reserved_slots) X(_slots) X(by_thread) \
@@ -80,7 +81,7 @@
         X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
-        X(ARRIVAL_MS) X(Handshake)
+        X(ARRIVAL_MS) X(Handshake) X(scope_of)
 
 #define SKIP(...)
 /* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */

@@ -3,8 +3,10 @@
 
 static bool answer_with_name(const struct call *call, int sock, Object end, Object name)
 {
+    struct name answer = name_from(item(name, 0), item(name, 1));
+    uint32_t scope = name_scope(call->program, sock, answer);
     close_now(sock);
-    int error = caller_write_name(call, (int)GET_INT(end, family), name_from(item(name, 0), item(name, 1)));
+    int error = caller_write_name(call, (int)GET_INT(end, family), answer, scope);
     if (!is_cancelled(error))
         call_answer(call, error);
     return true;

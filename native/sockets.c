@@ -78,6 +78,14 @@ socklen_t name_encode(union address *address, int family, struct name name)
     return sizeof address->v4;
 }
 
+bool is_link_local(struct name name) { return name.address[0] == 0xFE && (name.address[1] & 0xC0) == 0x80; }
+
+/* Return the scope id that a program sees with this name of a socket. */
+uint32_t name_scope(Object program, int sock, struct name name)
+{
+    return is_link_local(name) ? (uint32_t)as_int(PYTHON(scope_of, program, integer(sock))) : 0;
+}
+
 struct name name_from(Object address, Object port)
 {
     struct name name = {.port = htons((uint16_t)as_int(port))};

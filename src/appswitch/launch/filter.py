@@ -54,6 +54,7 @@ GET_SOCKET = (
     *sockopt.SO_TIMESTAMPS,
     sockopt.SO_RCVTIMEO_NEW,
     sockopt.SO_RCVTIMEO,  # the switch sets its own timeout on a listener
+    sockopt.SO_REUSEADDR,  # the switch sets it on connections, so that their ports can be bound again
     sockopt.SO_ERROR,  # the switch tries the next instance before the program sees a failure
 )
 SET_SOCKET = (

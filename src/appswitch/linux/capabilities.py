@@ -9,7 +9,7 @@ from contextlib import suppress
 
 NET_BIND_SERVICE, NET_ADMIN = 10, 12
 SIOCGSKNS = 0x894C  # returns a descriptor for the socket's network namespace
-_NS_GET_USERNS, _NS_GET_PARENT, _NS_GET_OWNER_UID = 0xB701, 0xB702, 0xB704
+NS_GET_USERNS, _NS_GET_PARENT, _NS_GET_OWNER_UID = 0xB701, 0xB702, 0xB704
 
 
 def has(tid: int, capability: int, sock: int) -> bool:
@@ -21,7 +21,7 @@ def has(tid: int, capability: int, sock: int) -> bool:
         with open(f"/proc/{tid}/status", "rb") as file:
             status = dict(line.split(b":", 1) for line in file if b":" in line)
         thread_ns = os.stat(f"/proc/{tid}/ns/user")
-        user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
+        user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), NS_GET_USERNS)
     except OSError:
         return False
     uid, creator_uid = int(status[b"Uid"].split()[1]), -1
@@ -40,7 +40,7 @@ def is_inside(pid: int, sockets: Iterable[int]) -> bool:
     owners = set()
     for sock in sockets:
         with suppress(PermissionError):  # we may not inspect this network namespace
-            user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), _NS_GET_USERNS)
+            user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), NS_GET_USERNS)
             owners.add(os.fstat(user_ns).st_ino)
             os.close(user_ns)
     user_ns = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)

@@ -1,17 +1,20 @@
-"""Context managers that move this thread into another namespace temporarily (setns(2)). They need root.
+"""Works in another namespace temporarily (setns(2)). Sockets that are opened there stay in that namespace.
 
-Sockets that are opened inside the block stay in that namespace.
+The context managers move this thread, and need root. `socket_beside` also serves the user who owns the namespace.
 """
 
 from __future__ import annotations
 
+import errno
 import fcntl
 import os
+import socket
 from collections.abc import Iterator
 from contextlib import AbstractContextManager, ExitStack, contextmanager
 
 from appswitch.linux import libc
-from appswitch.linux.capabilities import SIOCGSKNS
+from appswitch.linux.capabilities import NS_GET_USERNS, SIOCGSKNS
+from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
 
 
 def of_process(pid: int, kind: str = "net") -> AbstractContextManager[None]:
@@ -24,6 +27,31 @@ def of_file(path: str) -> AbstractContextManager[None]:
 
 def of_socket(fd: int) -> AbstractContextManager[None]:
     return _inside(fcntl.ioctl(fd, SIOCGSKNS), "net")
+
+
+def socket_beside(fd: int, family: int) -> socket.socket:
+    """Return a new TCP socket in the network namespace of the socket `fd`. Raises OSError.
+
+    A child process creates it, because an ordinary user must first enter the user namespace, and could not return.
+    """
+    ours, theirs = socket.socketpair()
+    with ours, theirs, libc.closing_fd(fcntl.ioctl(fd, SIOCGSKNS)) as network:
+        if (child := os.fork()) == 0:
+            try:
+                try:
+                    libc.call("setns", network, 0)
+                except PermissionError:
+                    libc.call("setns", fcntl.ioctl(network, NS_GET_USERNS), 0)
+                    libc.call("setns", network, 0)
+                send_with_fds(theirs, b"\0", [socket.socket(family).detach()])
+            finally:
+                os._exit(0)
+        theirs.close()
+        os.waitpid(child, 0)
+        _, fds = receive_with_fds(ours, max_fds=1)
+    if not fds:
+        raise OSError(errno.EPERM, "cannot create a socket in another network namespace")
+    return socket.socket(fileno=fds[0])
 
 
 @contextmanager

@@ -179,6 +179,12 @@ def threads(pid: int) -> list[int]:
         return []
 
 
+def has_ipv6_address(tid: int, address: bytes, interface: int) -> bool:
+    """Return whether the thread's network namespace has this address on the interface with this index."""
+    rows = (line.split() for line in read_text(f"/proc/{tid}/net/if_inet6").splitlines())
+    return any(row[0] == address.hex() and int(row[1], 16) == interface for row in rows)
+
+
 def network_namespace(pid: int) -> int:
     """Return the inode of a process's network namespace, or 0 if it has exited or cannot be inspected."""
     try:

@@ -23,6 +23,7 @@ _MAX_ATTEMPTS = 5
 _ALL_STATES = 0xFFFFFFFF
 LISTEN = 1 << 10
 _SYN_SENT, _TIME_WAIT, _CLOSE_WAIT = 1 << 2, 1 << 6, 1 << 8
+_CLOSE = 1 << 7
 _UNFINISHED = 1 << 1 | 1 << 3 | 1 << 8  # ESTABLISHED, SYN_RECV, CLOSE_WAIT
 _RECEIVE_SHUT = 1
 _DIAG_SHUTDOWN = 6  # UNIX_DIAG_SHUTDOWN
@@ -39,6 +40,7 @@ _ANY_COOKIE = b"\xff" * 8
 _UNIX_INODE, _UNIX_COOKIE, _UNIX_QUEUE = slice(4, 8), slice(8, 16), slice(20, 24)
 #: Fields of struct inet_diag_msg, which starts with the family and the state. The inode is 0 without an owner.
 _PORT, _PEER_PORT, _PEER_ADDRESS, _INTERFACE = slice(4, 6), slice(6, 8), slice(24, 40), slice(40, 44)
+_ADDRESS = slice(8, 24)
 _COOKIE, _UNREAD, _UNSENT, _UID, _INODE = slice(44, 52), slice(56, 60), slice(60, 64), slice(64, 68), slice(68, 72)
 _UNIX_ANSWER_SIZE, _INET_ANSWER_SIZE = 16, 72
 
@@ -125,8 +127,27 @@ def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, tuple[bytes, int
 
 
 def _peer(body: bytes) -> tuple[bytes, int]:
-    address = body[_PEER_ADDRESS]
-    return _V4_MAPPED_PREFIX + address[:4] if body[0] == socket.AF_INET else address, int.from_bytes(body[_PEER_PORT])
+    return _address(body, _PEER_ADDRESS), int.from_bytes(body[_PEER_PORT])
+
+
+def _address(body: bytes, field: slice) -> bytes:
+    return _V4_MAPPED_PREFIX + body[field][:4] if body[0] == socket.AF_INET else body[field]
+
+
+class PortUser(NamedTuple):
+    """A TCP socket's local address (as IPv6), and whether it is a connection rather than listening or only bound."""
+
+    address: bytes
+    is_connection: bool
+
+
+def tcp_port_users(netlink: socket.socket, port: int) -> list[PortUser]:
+    """Return the TCP sockets with this local port, also in TIME_WAIT. Those that are only bound need Linux 6.8."""
+    return [
+        PortUser(_address(body, _ADDRESS), not 1 << body[1] & (LISTEN | _CLOSE))
+        for body in _inet_sockets(netlink, socket.IPPROTO_TCP, _ALL_STATES, port=port)
+        if int.from_bytes(body[_PORT]) == port
+    ]
 
 
 def tcp_ports_listening(netlink: socket.socket) -> set[int]:
@@ -197,10 +218,13 @@ def _open_tcp_sockets(netlink: socket.socket, states: int) -> list[bytes]:
     return [body for body in _inet_sockets(netlink, socket.IPPROTO_TCP, states & ~_TIME_WAIT) if any(body[_INODE])]
 
 
-def _inet_sockets(netlink: socket.socket, protocol: int, states: int, attributes: bytes = b"") -> list[bytes]:
+def _inet_sockets(
+    netlink: socket.socket, protocol: int, states: int, attributes: bytes = b"", *, port: int = 0
+) -> list[bytes]:
+    """List the sockets of both families. With a local `port`, the kernel omits most of those that have another."""
     bodies = []
     for family in (socket.AF_INET, socket.AF_INET6):
-        request = _INET_REQUEST.pack(family, protocol, 0, 0, states, bytes(40) + _ANY_COOKIE)
+        request = _INET_REQUEST.pack(family, protocol, 0, 0, states, port.to_bytes(2, "big") + bytes(38) + _ANY_COOKIE)
         bodies += _dump(netlink, request + attributes)
     return bodies
 

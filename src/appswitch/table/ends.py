@@ -26,6 +26,10 @@ KINDS = {UNIX: "unix", TCP: "tcp", EGRESS: "egress", REMOTE: "remote", INGRESS: 
 #: The kinds of ends that are sockets in the host's own network namespace.
 HOST_NETWORK_KINDS = (EGRESS, REMOTE, INGRESS)
 _SERVER, _CLOSED = 1, 2  # the bits of a record's flags
+#: The bits of `End.binding`, which are stored among those flags: the program bound the socket; to all addresses; with
+#: SO_REUSEADDR; with SO_REUSEPORT. HIDDEN_REUSE means that only the worker has set SO_REUSEADDR.
+BOUND, WILDCARD, REUSES_ADDRESS, REUSES_PORT, HIDDEN_REUSE = 4, 8, 16, 32, 64
+SHARES_PORT = REUSES_ADDRESS | REUSES_PORT
 _FLAGS_OFFSET = 14
 _RECORD = struct.Struct("=QIBBHHH16s16sI8x")  # see `_unpack`
 #: The number of an end's options in `OptionSets`, and its position in a record.
@@ -43,7 +47,8 @@ class End:
     `family` is the one that the program asked for (AF_INET or AF_INET6). `in_progress` means that a non-blocking
     connect() got EINPROGRESS and has not been repeated. `closed` means disconnected by connect(AF_UNSPEC). `options`
     has the socket options that a Unix socket does not support. `to` is the local program that a client is connected to,
-    or 0; it is lost when the worker restarts. `slot` is the end's index in the file, or -1.
+    or 0; it is lost when the worker restarts. `slot` is the end's index in the file, or -1. `binding` says how the
+    socket holds its port (`trap.bound_ports`).
     """
 
     cookie: int
@@ -58,6 +63,7 @@ class End:
     options: Options = field(default_factory=dict)
     to: int = 0
     slot: int = -1
+    binding: int = 0
 
 
 class Ends:
@@ -98,7 +104,7 @@ class Ends:
             end.program,
             end.kind,
             end.family,
-            _SERVER if end.server else 0 if connected else _CLOSED,
+            end.binding | (_SERVER if end.server else 0 if connected else _CLOSED),
             end.local[1],
             end.peer[1],
             end.local[0],
@@ -212,7 +218,7 @@ def _unpack(data: bytes | mmap.mmap, offset: int, sets: Mapping[int, OptionItems
     cookie, program, kind, family, flags, lport, pport, laddr, paddr, number = _RECORD.unpack_from(data, offset)
     if not cookie:
         return None
-    server, closed = bool(flags & _SERVER), bool(flags & _CLOSED)
-    options = dict(sets.get(number, ()))
+    server, closed, binding = bool(flags & _SERVER), bool(flags & _CLOSED), flags & ~(_SERVER | _CLOSED)
+    local, peer, options = (laddr, lport), (paddr, pport), dict(sets.get(number, ()))
     # A client counts as in progress, because a connect() that was not answered yet will be repeated.
-    return End(cookie, program, kind, family, server, (laddr, lport), (paddr, pport), not server, closed, options)
+    return End(cookie, program, kind, family, server, local, peer, not server, closed, options, binding=binding)

@@ -40,7 +40,7 @@ from appswitch.table.flows import Entry, Recorder
 from appswitch.table.history import Writer
 from appswitch.table.option_sets import OptionSets
 from appswitch.table.store import Table
-from appswitch.trap import epolls, handshakes, options, remote_connect, sigpipe, sockets, waiting_calls
+from appswitch.trap import epolls, handshakes, link_local, options, remote_connect, sigpipe, sockets, waiting_calls
 from appswitch.trap import memory as worker_memory
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.accepting import BlockedAccepts
@@ -55,7 +55,7 @@ from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.table_waiters import TableWaiters
-from appswitch.trap.transports import dups, remote, tcp, unix
+from appswitch.trap.transports import acceptors, dups, remote, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
@@ -88,7 +88,7 @@ COUNTERS = [
     )
 ]  # fmt: skip
 ARRIVAL_MS = handoff.ARRIVAL_MS
-DELAYING = tcp.DELAYING
+DELAYING = acceptors.DELAYING
 EPOLL_LARGE = epolls.EPOLL_LARGE
 MAX_EPOLLS_SEARCHED = epolls.MAX_EPOLLS_SEARCHED
 RECEIVE_BUFFER = SOL_SOCKET, SO_RCVBUF
@@ -96,7 +96,7 @@ SEND_BUFFER = handoff.SEND_BUFFER
 MIN_TIMEOUT = listen.MIN_TIMEOUT
 TCP_ONLY = unix.TCP_ONLY
 
-acceptor_for = tcp.acceptor_for
+acceptor_for = acceptors.acceptor_for
 wrap_socket = socket_of
 at_accept = sigpipe.at_accept
 exchange_dups = dups.exchange
@@ -129,6 +129,11 @@ def unix_options(program: TrappedProgram, cookie: int, old: int, new: int) -> Op
 def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> None:
     """Copy a program's options to the socket that connects to another host."""
     sockets.copy_to_remote(read_options(view(old), touched), view(new))
+
+
+def scope_of(program: TrappedProgram, sock: int) -> int:
+    """Return the scope id of a socket's link-local addresses."""
+    return link_local.scope_of(program, view(sock))
 
 
 def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:

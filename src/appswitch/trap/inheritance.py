@@ -20,7 +20,7 @@ def key_of(program: int) -> str:
 def encode(end: End) -> list[Any]:
     names = [(address.hex(), port) for address, port in (end.local, end.peer)]
     options = [(*key, value.hex()) for key, value in end.options.items()]
-    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, options]
+    return [end.cookie, end.program, end.kind, end.family, end.server, names, end.closed, options, end.binding]
 
 
 def write(ends: list[list[Any]], threads: list[int]) -> int:
@@ -40,6 +40,7 @@ def read(fd: int) -> tuple[list[End], list[int]]:
     for cookie, program, kind, family, server, names, closed, *rest in encoded:
         local, peer = ((bytes.fromhex(address), port) for address, port in names)
         ends.append(End(cookie, program, kind, family, server, local, peer, in_progress=not server, closed=closed))
-        for level, name, value in rest[0] if rest else ():  # released versions pass no options
+        options, ends[-1].binding = rest or ((), 0)  # released versions pass neither
+        for level, name, value in options:
             ends[-1].options[level, name] = bytes.fromhex(value)
     return ends, threads

@@ -302,6 +302,9 @@ class Listeners:
         for listener in up:
             listener.row = replace(listener.row, state=DOWN)
             self.real_ports.retire(listener)
+            if listener.native >= 0:
+                with suppress(OSError):  # it must not take connections for the program's other listeners
+                    view(listener.native).shutdown(socket.SHUT_RD)
             listener_options.withdraw_window(listener.cookie)
             with suppress(FileNotFoundError):
                 os.unlink(listener.row.listener)

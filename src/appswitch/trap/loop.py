@@ -254,6 +254,7 @@ class WorkerLoop:
 
     def _recover(self, program: TrappedProgram) -> None:
         """Restore a program's listeners and connections after the previous worker died, and restart its open calls."""
+        program.is_recovered = True
         program.epolls.on_create()  # only the previous worker saw its epoll_create() calls
         stored = self._stored.pop(program.number, {})
         self._recover_ends(program, stored)
@@ -288,6 +289,7 @@ class WorkerLoop:
                     worker.accepted.untracked.add(end.cookie)
                 if worker.ends.get(end.cookie) is None:
                     worker.ends.add(end)
+                    worker.bound_clients.add(end)
                     worker.ends.persist_closed(end.cookie, end.closed)
             self._restart_calls(threads)
             self._supervisor.forget(inheritance.key_of(program.number))

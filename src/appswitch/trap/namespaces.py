@@ -18,7 +18,7 @@ from appswitch.trap import engine_network
 from appswitch.trap.program import Failure, namespace_of, nested_namespaces
 
 _SIOCGIFINDEX = 0x8933
-_IFREQ = struct.Struct("16s24x")
+_IFREQ = struct.Struct("16si20x")
 _MAX_CACHED = 4096
 
 
@@ -41,7 +41,7 @@ def is_nested(sock: View) -> bool:
     if (nested := nested_namespaces.get(namespace)) is None:
         if len(nested_namespaces) >= _MAX_CACHED:
             nested_namespaces.clear()
-        nested = nested_namespaces[namespace] = not _is_outside(namespace) and not _has_device(sock)
+        nested = nested_namespaces[namespace] = not _is_outside(namespace) and not device_index(sock)
     return nested
 
 
@@ -60,10 +60,10 @@ def _is_outside(namespace: bytes) -> bool:
     return namespace == _host_namespace() or namespace in engine_network.by_cookie
 
 
-def _has_device(sock: View) -> bool:
-    """Return whether the socket's namespace has the switch's device, as that of every program of any worker does."""
+def device_index(sock: View) -> int:
+    """Return the index of the switch's device in the socket's namespace, or 0. Every program's namespace has one."""
     try:
-        fcntl.ioctl(sock.fileno(), _SIOCGIFINDEX, bytearray(_IFREQ.pack(DEVICE.encode())))
+        answer = fcntl.ioctl(sock.fileno(), _SIOCGIFINDEX, _IFREQ.pack(DEVICE.encode(), 0))
     except OSError:
-        return False
-    return True
+        return 0
+    return int(_IFREQ.unpack(answer)[1])

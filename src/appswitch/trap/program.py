@@ -82,8 +82,9 @@ class TrappedProgram:
     """
 
     # The C extension (native/) reads these on every call, and slots are faster.
-    __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors", "epolls",
-                 "generator", "identity", "number", "options", "refused", "touched")  # fmt: skip
+    __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
+                 "connection_ports", "epolls", "generator", "identity", "number", "options", "refused",
+                 "touched")  # fmt: skip
 
     def __init__(
         self,
@@ -104,6 +105,8 @@ class TrappedProgram:
             sock = socket(fileno=fd)
             sock.setblocking(False)
             self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
+        #: Further acceptors by the same keys, which are created on demand (`transports.acceptors`).
+        self.spare_acceptors: dict[tuple[int, bool], socket] = {}
         self._namespace = namespace_of(next(iter(self.acceptors.values())))
         nested_namespaces[self._namespace] = False
         #: The options set on unconnected sockets, by cookie. connect() copies them to the replacement socket.
@@ -112,6 +115,10 @@ class TrappedProgram:
         self.on_touch: Callable[[int, int, int], None] = lambda cookie, level, name: None
         #: Sockets whose non-blocking connect() was refused. The next connect() reports that.
         self.refused: set[int] = set()
+        #: The local ports of connections that we gave SO_REUSEADDR (`bound_ports`). If `is_recovered`, an earlier
+        #: worker served the program, and there may be more.
+        self.connection_ports: set[int] = set()
+        self.is_recovered = False
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
         self.bound_unanswered: set[int] = set()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
@@ -142,7 +149,7 @@ class TrappedProgram:
         if self._port_range >= 0:
             os.close(self._port_range)
         self.generator.close()
-        for sock in (self.diag, *self.acceptors.values()):
+        for sock in (self.diag, *self.acceptors.values(), *self.spare_acceptors.values()):
             sock.close()
 
     def forget_threads(self) -> None:

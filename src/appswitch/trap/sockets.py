@@ -7,6 +7,8 @@ connection there starts with an *identity header*, which names the client and is
 from __future__ import annotations
 
 import _socket
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from socket import IPPROTO_IPV6, IPPROTO_TCP, IPV6_V6ONLY, SOL_SOCKET
 from typing import NamedTuple
@@ -16,6 +18,7 @@ from appswitch.header.window import Windows
 from appswitch.linux import sockopt
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.sockopt import SO_GENERIC, SO_OOBINLINE, SO_PRIORITY, SO_RCVLOWAT, SO_REUSEADDR
+from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.table.ends import Options
 from appswitch.trap.waiting_calls import WaitingCall
@@ -41,6 +44,26 @@ def apply_options(sock: _socket.socket, options: Options) -> None:
             sock.setsockopt(level, name, value)
         except OSError:
             continue  # for example, an option that needs a bound or connected socket
+
+
+@contextmanager
+def temporary_option(sock: _socket.socket, level: int, name: int, value: bytes) -> Iterator[None]:
+    """Give an option this value for the duration of a `with` block."""
+    saved = sock.getsockopt(level, name, len(value))
+    if saved == value:
+        yield
+        return
+    sock.setsockopt(level, name, value)
+    try:
+        yield
+    finally:
+        sock.setsockopt(level, name, saved)
+
+
+def name_of(sock: _socket.socket) -> tuple[bytes, int]:
+    """Return the address and port that the kernel reports for a TCP or UDP socket."""
+    host, port = sock.getsockname()[:2]
+    return pack(host.partition("%")[0]), port
 
 
 def copy_to_remote(options: Options, new: _socket.socket) -> None:

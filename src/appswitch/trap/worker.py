@@ -38,6 +38,7 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.trap.accepted_sockets import AcceptedSockets
 from appswitch.trap.backlog_waiters import BacklogWaiters
+from appswitch.trap.bound_ports import BoundClients
 from appswitch.trap.compiled_maps import CompiledMaps
 from appswitch.trap.decisions import Decisions, ProgramBalancer
 from appswitch.trap.events import Events
@@ -137,6 +138,7 @@ class Worker:
         self.accepted: Final = AcceptedSockets(f"{settings.run_dir}/state", supervisor)
         live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
         self.ends: Final[Ends] = Ends(settings.ends, lambda: live_ends.cookies(self.ends))
+        self.bound_clients = BoundClients(self.ends, self.diag)
         self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(
             self.table,
@@ -263,6 +265,7 @@ class Worker:
             connect.splice()  # it may have written data before it exited
             connect.close()
         self.accepted.forget_program(program.number)
+        self.bound_clients.forget_program(program)
         self.source_ports.forget(program.identity.vip)
 
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:

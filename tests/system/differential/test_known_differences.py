@@ -36,7 +36,6 @@ SHOWN: dict[str, Program] = {
     "shut_unasked": SERVER + CALLER + at("connect", 2, "own", 1) + at("shutdown", 2, 0) + at("connect", 2, "own", 1),
     "shut_listener": SERVER + at("shutdown", 1, 0) + at("poll", 1),
     "listener_late": SERVER + at("setsockopt", 1, 1, 9, ON) + PAIR[3:] + at("getsockopt", 3, 1, 9, 4),
-    "disconnected_name": PAIR + at("getsockname", 2) + at("disconnect", 2) + at("getsockname", 2),
     "edge": SERVER
     + CALLER
     + at("epoll_create", 5)

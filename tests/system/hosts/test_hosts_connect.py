@@ -3,6 +3,7 @@
 import select
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from socket import create_server
 
 import pytest
 
@@ -295,3 +296,22 @@ def with_pidfd_killed(pid: int) -> None:
     signal.pidfd_send_signal(pidfd, signal.SIGKILL)
     assert select.select([pidfd], [], [], DEADLINE)[0]
     os.close(pidfd)
+
+
+def test_one_bound_port_connects_to_other_hosts_and_outside(a: Host, b: Host, actor_on: Start) -> None:
+    server, client = actor_on(b, ip="10.20.30.50"), actor_on(a, "bound-cli")
+    server("ports = [listen(80), listen(81)]")
+    carry(b, a)
+    client("def shared(): s = socket(); s.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); s.bind(('', 20)); return s")
+    vip, (first, second) = "10.20.30.50", b.namespace.call(lambda: [create_server((b.address, 0)) for _ in range(2)])
+    with first, second:
+        targets = [(vip, 80), (vip, 81), first.getsockname(), second.getsockname()]
+        client("kept = []")
+        for target in targets:
+            client(f"kept.append(s := shared()); s.connect({target})")
+            assert client("s.getsockname()[1]") == 20
+            assert client.errno(f"shared().connect({target})") == "EADDRNOTAVAIL"
+            assert client.errno("socket().bind(('', 20))") == "EADDRINUSE"
+        assert server("[take(port)[1][1] for port in ports]") == [20, 20]
+        client("for s in kept: s.close()")
+        assert client.errno("socket().bind(('', 20))") is None

@@ -65,11 +65,15 @@ def test_a_connection_without_a_record_has_no_peer(switch: Switch, own_actor: St
         client = own_actor(options=["--transport", transport])
         client("sock = call('web', 80)")
         server("held.append(take(listener)[0])")
+    server("second = listen(81)")
+    client("def shared(): s = socket(); s.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1); s.bind(('', 20)); return s")
+    client("a, b = shared(), shared(); a.connect(('web', 80)); b.connect(('web', 81))")
+    server("held += [take(listener)[0], take(second)[0]]")
     close(switch, client)
     for path in switch.run_dir.glob("state/ends-*"):
         path.unlink()
     restart_workers(switch)
-    for _ in range(3):
+    for _ in range(5):
         server("kept = held.pop()")
         assert server.errno("kept.getpeername()") == server.errno(PEERNAME) == "ENOTCONN"
         assert server("kept.getsockname()") == ["0.0.0.0", 0]

@@ -31,7 +31,7 @@ def shared(appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Switch
 
 @pytest.mark.parametrize("name", ["registered", "listeners", "connecting", "settings", "streams"])
 def test_scenes(shared: Switch, compare: Callable[..., None], name: str) -> None:
-    compare(shared, f"{name}.py")
+    compare(shared, f"{name}.py", options=("--transport", "unix"))
 
 
 def test_scenes_over_tcp(shared: Switch, compare: Callable[..., None]) -> None:

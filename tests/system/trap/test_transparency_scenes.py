@@ -18,10 +18,8 @@ OVER_TCP = (
     "backlog_of_none",
     "connect_without_restart",
     "connect_by_python_with_a_handler",
-    "waiting_connection_of_a_closed_listener",
 )
-"""Scenes with a connection that waits for room in the accept queue, and over TCP stands at once (tcp.py); and with one
-whose listener is closed, which over TCP gets an end, not a reset."""
+"""Scenes with a connection that waits for room in the accept queue, and over TCP stands at once (tcp.py)."""
 
 
 @pytest.mark.parametrize("file", FILES)
@@ -31,7 +29,10 @@ def test_scenes_are_as_natively(switch: Switch, compare: Callable[..., None], fi
 
     switch.check(["true"], status=0)
     before = descriptors()
-    compare(switch, file, differing=() if switch.mode.has_unix_pairs else OVER_TCP)
+    if switch.mode.has_unix_pairs:
+        compare(switch, file, options=("--transport", "unix"))  # by default, a connection to oneself is TCP
+    else:
+        compare(switch, file, differing=OVER_TCP)
     assert counters(switch)["accepted"] > 0
     # What the scenes left half done, by signals above all, must not stay with the switch.
     wait_until(lambda: descriptors() <= before + FOR_GOOD, lambda: f"{before} descriptors, not {descriptors()}")
@@ -46,6 +47,11 @@ def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., 
         compare(switch, file, options=("--transport", "tcp"), differing=OVER_TCP)
     assert counters(switch)["tcp"] > 0
     assert counters(switch)["unix"] == 0
+
+
+def test_connections_to_oneself_wait_for_room_by_default(switch: Switch, compare: Callable[..., None]) -> None:
+    for file in ("connecting.py", "interrupted.py") if switch.mode.has_unix_pairs else ():
+        compare(switch, file, *OVER_TCP)
 
 
 def counters(switch: Switch) -> dict[str, int]:

@@ -12,7 +12,7 @@ from support.switch import Row, Switch
 
 VIP = "100.64.77.7"
 
-AUTO = {
+WITH_UNIX = {
     "plain": "unix",
     "dup_before": "unix",
     "epoll_elsewhere": "unix",
@@ -32,14 +32,16 @@ AUTO = {
     "linger_of_zero": "tcp",
     "low_water_mark": "tcp",
 }
-"""Ways to make a connection (scenes/holding.py), and the transport that each takes when nothing is asked for."""
+"""Ways to make a connection (scenes/holding.py), and the transport of each with `--transport unix`."""
 
 
 @pytest.fixture
 def holding(python: str, scenes: Path) -> Callable[..., tuple[Program, dict[str, int]]]:
     """Starts a program that holds connections; gives it, and the clients' ports by the way they were made."""
 
-    def start(switch: Switch, *options: str, ways: tuple[str, ...] = tuple(AUTO)) -> tuple[Program, dict[str, int]]:
+    def start(
+        switch: Switch, *options: str, ways: tuple[str, ...] = tuple(WITH_UNIX)
+    ) -> tuple[Program, dict[str, int]]:
         program = switch.run(
             [python, scenes / "holding.py", *ways],
             ip=VIP,
@@ -73,14 +75,13 @@ def transports(switch: Switch, ports: dict[str, int]) -> dict[str, str]:
     return found
 
 
-def test_transport_is_unix_wherever_that_is_safe(
-    mode: Mode, switch: Switch, holding: Callable[..., tuple[Program, dict[str, int]]]
+def test_transport_is_unix_wherever_that_is_possible(
+    switch: Switch, holding: Callable[..., tuple[Program, dict[str, int]]]
 ) -> None:
-    program, ports = holding(switch)
-    expected = AUTO if mode.has_unix_pairs else dict.fromkeys(AUTO, "tcp")
-    assert transports(switch, ports) == expected
+    program, ports = holding(switch, "--transport", "unix")
+    assert transports(switch, ports) == WITH_UNIX
     counters = switch.cli("status", "-o", "json")["counters"]
-    assert counters["unix"] >= sum(kind == "unix" for kind in expected.values())
+    assert counters["unix"] >= sum(kind == "unix" for kind in WITH_UNIX.values())
     program.stdin.close()
     assert program.wait() == 0
     wait_until(lambda: switch.cli("ps", "--connections", "-o", "json") == [], lambda: "no connections")
@@ -89,11 +90,9 @@ def test_transport_is_unix_wherever_that_is_safe(
 def test_transport_can_be_asked_for(
     switch: Switch, python: str, holding: Callable[..., tuple[Program, dict[str, int]]]
 ) -> None:
-    _, ports = holding(switch, "--transport", "tcp")
-    assert set(transports(switch, ports).values()) == {"tcp"}
-    _, ports = holding(switch, "--transport", "unix")
-    # What a Unix socket cannot do stays TCP even so.
-    assert transports(switch, ports) == AUTO
+    for options in (("--transport", "tcp"), ()):  # TCP is the default for a program's connections to itself
+        _, ports = holding(switch, *options)
+        assert set(transports(switch, ports).values()) == {"tcp"}
     the_service_asks_for_tcp(switch, python)
 
 
@@ -125,8 +124,8 @@ def the_service_asks_for_tcp(switch: Switch, python: str) -> None:
 def test_small_buffers_without_privilege_mean_tcp(
     mode: Mode,
     new_switch: Callable[..., Switch],
+    python: str,
     compare: Callable[..., None],
-    holding: Callable[..., tuple[Program, dict[str, int]]],
     appswitch_command: Callable[[Person], Path],
     c_program: Callable[..., Path],
 ) -> None:
@@ -135,18 +134,17 @@ def test_small_buffers_without_privilege_mean_tcp(
     command = [str(appswitch_command(mode.switch_owner)), "up", *mode.up_options]
     preload = {"LD_PRELOAD": str(c_program("small_buffers", "-shared", "-fPIC"))}
     assert switch.start(command, "up", mode.switch_owner, preload).wait() == 0
-    _, ports = holding(switch, ways=("plain", "epoll_edge_before"))
-    plain = "unix" if mode.switch_owner.uid == 0 else "tcp"
-    assert transports(switch, ports) == {"plain": plain, "epoll_edge_before": plain}
-    compare(
-        switch,
-        "streams.py",
-        "mebibyte_first",
-        "ten_thousand_bytes_first",
-        "thousand_hundreds_first",
-        "written_before_accept",
-        "a_full_pipe_says_so",
-    )
+    server = switch.run([python, "-c", SERVER], name="server")
+    switch.wait_service("server", 7000)
+    switch.run([python, "-c", CLIENT])
+    server.wait_output("hello")
+    is_root = mode.switch_owner.uid == 0
+    assert {row["transport"] for row in switch.cli("ps", "--connections", "-o", "json")} == {
+        "unix" if is_root else "tcp"
+    }
+    writing_first = "mebibyte_first", "ten_thousand_bytes_first", "thousand_hundreds_first", "written_before_accept"
+    options = ("--transport", "unix" if is_root else "auto")
+    compare(switch, "streams.py", *writing_first, "a_full_pipe_says_so", options=options)
 
 
 def test_up_sets_the_default_transport(mode: Mode, new_switch: Callable[..., Switch], python: str) -> None:

@@ -28,10 +28,13 @@ def vip_and_destination(client: Identity, destination: bytes) -> tuple[bytes, by
 
 
 def resolve(
-    client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access
+    client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access, *, is_own: bool = False
 ) -> Reach | Refuse | Deny:
-    """Decide a connection to a virtual IP. `rows` are all its instances at that port."""
-    vip, visible = vip_and_destination(client, destination)
+    """Decide a connection to a virtual IP. `rows` are all its instances at that port.
+
+    `is_own` means that the destination is another address of the client's own interfaces.
+    """
+    vip, visible = (client.vip, destination) if is_own else vip_and_destination(client, destination)
     is_own_vip = vip == client.vip
     instances = [
         row for row in rows if row.accepts(visible) and (is_own_vip or (row.state in OPEN and not row.own_only))

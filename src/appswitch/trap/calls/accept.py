@@ -14,7 +14,6 @@ import os
 import socket
 from socket import SOL_SOCKET
 
-from appswitch.linux import sockaddr
 from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import release, view
@@ -23,7 +22,9 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
 from appswitch.trap import sigpipe
+from appswitch.trap.bound_ports import allow_rebinding
 from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
+from appswitch.trap.link_local import encode_name
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, apply_options
@@ -153,14 +154,17 @@ def _answer_accept(
     cookie, options = cookie_of(view(server_fd)), inherit(listener, server_fd, note.kind)
     if call.a1:
         try:
-            program.write_sized(call, call.a1, call.a2, sockaddr.encode(listener.family, *client))
+            program.write_sized(call, call.a1, call.a2, encode_name(program, view(server_fd), listener.family, client))
         except FileNotFoundError:
             return False  # interrupted
         except (Failure, OSError) as error:
             os.close(server_fd)
             program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
             return True
-    worker.ends.add(End(cookie, program.number, note.kind, listener.family, True, server, client, options=options))
+    end = End(cookie, program.number, note.kind, listener.family, True, server, client, options=options)
+    if note.kind == TCP:
+        end.binding = allow_rebinding(view(server_fd))
+    worker.ends.add(end)
     if note.kind == TCP:
         worker.accepted.add(program, server_fd, cookie)
     if flags & socket.SOCK_NONBLOCK:

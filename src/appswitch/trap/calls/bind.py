@@ -1,8 +1,9 @@
 """Handles a program's trapped bind(2), which takes effect in its own network namespace, whose `lo` has its virtual IP.
 
-For TCP, only port 0 needs the worker: the ephemeral port must be one that no other program of the same virtual IP
-serves, or the two would become instances of one service. UDP has no listen(), so its bind() creates the service, and is
-reported to the relay, the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
+For TCP, an ephemeral port must be one that no other program of the same virtual IP serves, or the two would become
+instances of one service. Any other port is left to the kernel, unless connections use it (`trap.bound_ports`). UDP has
+no listen(), so its bind() creates the service, and is reported to the relay, the process that forwards datagrams.
+Sockets are identified by `cookie` (SO_COOKIE).
 """
 
 from __future__ import annotations
@@ -11,15 +12,16 @@ import errno
 import os
 import time
 from collections.abc import Container, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_UDP, SO_DOMAIN, SO_REUSEADDR, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.trap import port_range
+from appswitch.trap import bound_ports, port_range
 from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
+from appswitch.trap.sockets import temporary_option
 from appswitch.trap.worker import Worker
 
 #: The directory of `relay.loopback`, relative to the run directory.
@@ -54,13 +56,48 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         raw = program.read(call, call.a1, length)
         if port := int.from_bytes(raw[2:4], "big"):
             worker.listeners.drop_closed(program, port)
-            worker.listeners.reserved_ports.when_free(program, port, call, lambda: program.proceed(call))
-            return
+            if (reserved := worker.listeners.reserved_ports).is_held(program, port):
+                reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))
+                return
         cookie = cookie_of(sock)
         if not _was_bound_earlier(worker, program, sock, cookie):
+            if port and not _is_only_left_over(worker, program, call, sock, raw):
+                program.proceed(call)
+                return
             with _recording_bind(worker, sock, cookie):
-                bind_ephemeral(worker, program, sock, raw)
+                if not port:
+                    bind_ephemeral(worker, program, sock, raw)
+                elif code := _bind_reusing(sock, raw):
+                    raise Failure(code)
         _reply(worker, program, call, cookie)
+
+
+def _is_only_left_over(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, raw: bytes) -> bool:
+    """Return whether only earlier connections keep the kernel from binding. Raises Failure if a client has the port."""
+    name = sockaddr.decode(raw)
+    is_valid = int.from_bytes(raw[:2], "little") == sock.getsockopt(SOL_SOCKET, SO_DOMAIN)
+    if not is_valid or _lacks_privilege(program, call, sock, name[1]):
+        return False  # the kernel has the error
+    if worker.bound_clients.reserves(program, sock, name):
+        raise Failure(errno.EINVAL if _is_bound(sock) else errno.EADDRINUSE)
+    return not sock.getsockopt(SOL_SOCKET, SO_REUSEADDR) and bound_ports.is_held_by_connections(program, sock, name)
+
+
+def _lacks_privilege(program: TrappedProgram, call: Call, sock: Borrowed, port: int) -> bool:
+    """Return whether a container may not bind this port. If we bind it, the kernel checks our capability instead."""
+    is_privileged = program.engine is not None and 0 < port < program.engine.first_unprivileged_port
+    return is_privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno())
+
+
+def reusing_address(sock: Borrowed) -> AbstractContextManager[None]:
+    """Set SO_REUSEADDR for the duration of a `with` block."""
+    return temporary_option(sock, SOL_SOCKET, SO_REUSEADDR, (1).to_bytes(4, "little"))
+
+
+def _bind_reusing(sock: Borrowed, raw: bytes) -> int:
+    """Bind with SO_REUSEADDR for this call only. Return the errno, or 0."""
+    with reusing_address(sock):
+        return raw_bind(sock.fileno(), raw)
 
 
 def _apparent_family(worker: Worker, program: TrappedProgram, sock: Borrowed) -> int:
@@ -96,9 +133,8 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     raw = program.read(call, call.a1, length)
     cookie = cookie_of(sock)
     port = int.from_bytes(raw[2:4], "big")
-    privileged = program.engine is not None and 0 < port < program.engine.first_unprivileged_port
-    if privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
-        raise Failure(errno.EACCES)  # the kernel would check the worker's capability instead
+    if _lacks_privilege(program, call, sock, port):
+        raise Failure(errno.EACCES)
     if _was_bound_earlier(worker, program, sock, cookie):
         if port:
             # The previous worker may have died before it reported this.
@@ -122,14 +158,9 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
 
 
 def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
-    """Bind 0.0.0.0:53 despite our loopback resolver, with SO_REUSEADDR for this call only. Return errno or 0."""
+    """Bind 0.0.0.0:53 despite our loopback resolver. Return the errno, or 0."""
     address = raw[4:8] if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET else raw[8:24]
-    if any(address) or sock.getsockopt(SOL_SOCKET, SO_REUSEADDR):
-        return errno.EADDRINUSE
-    sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
-    code = raw_bind(sock.fileno(), raw)
-    sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
-    return code
+    return errno.EADDRINUSE if any(address) else _bind_reusing(sock, raw)
 
 
 def _is_shared(vip: bytes) -> bool:
@@ -190,7 +221,7 @@ def bind_ephemeral(
     worker: Worker, program: TrappedProgram, sock: Borrowed, raw: bytes, taken: Container[int] = ()
 ) -> None:
     """Bind to a port that no program serves at this virtual IP. A port that the kernel chose could not be undone."""
-    fd = sock.fileno()
+    fd, (address, _) = sock.fileno(), sockaddr.decode(raw)
     vip, recent = program.identity.vip, worker.pending_binds.recent_ports
     narrowed = bool(program.touched) and port_range.LOCAL_PORT_RANGE in program.touched.get(cookie_of(sock), ())
     first, last = port_range.bounds(program.port_range(), sock, narrowed)
@@ -198,6 +229,8 @@ def bind_ephemeral(
     code = errno.EADDRINUSE
     for port in port_range.candidates(first, last):
         if (is_large_range and (vip, port) in recent) or port in taken or worker.table.lookup(vip, port)[0]:
+            continue
+        if worker.bound_clients.reserves(program, sock, (address, port)):
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
         if code != errno.EADDRINUSE:

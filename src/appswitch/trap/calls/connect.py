@@ -17,22 +17,23 @@ import socket
 from collections.abc import Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
 from functools import partial
-from socket import AF_INET, AF_INET6, AF_UNIX, SO_DOMAIN, SOL_SOCKET
+from socket import AF_INET, AF_INET6, AF_UNIX, IPPROTO_TCP, SO_DOMAIN, SO_REUSEADDR, SOL_SOCKET
 
-from appswitch.linux import sock_diag, sockaddr
+from appswitch.linux import procfs, sock_diag, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ERROR
-from appswitch.model.address import is_loopback, is_v4, pack, unpack
+from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, unpack
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
+from appswitch.model.routing.resolve import resolve, vip_and_destination
 from appswitch.model.routing.results import ByGateway, Decision, Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import state_of
-from appswitch.table.ends import REMOTE, TCP, UNIX, End
-from appswitch.trap import memory, options
+from appswitch.table.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, End
+from appswitch.trap import bound_ports, link_local, memory, options
 from appswitch.trap.calls import detached_route, unknown_port, waiting
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window
@@ -90,6 +91,9 @@ def connect_to(
             raise Failure(errno.ENETUNREACH)
         if memory.monitor.is_low():
             raise Failure(errno.ENOBUFS)
+        if is_link_local6(destination) and (decision := _decide_own_link(attempt, raw or b"")) is not None:
+            _execute(attempt, destination, port, decision)
+            return
         if program.options.wait_for:
             destination = waiting.wait_target(worker, program, destination, port)
             if waiting.hold(attempt, destination, port, raw or b"", retry):
@@ -198,6 +202,8 @@ def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
         code = raw_connect(sock.fileno(), bytes(16))
         if end is not None:
             worker.ends.forget(end.cookie)
+            if end.binding & HIDDEN_REUSE:  # the socket reserves its port itself again
+                sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
         if code:
             raise Failure(code)
     else:
@@ -205,7 +211,7 @@ def _disconnect(worker: Worker, program: TrappedProgram, call: Call, sock: Borro
             background.close()
         with suppress(OSError):  # it was not connected
             sock.shutdown(socket.SHUT_RDWR)
-        end.closed = True
+        end.closed, end.local = True, bound_ports.unbound_name(end)
         worker.ends.persist_closed(end.cookie)
     program.reply(call)
 
@@ -227,6 +233,20 @@ def _route(attempt: Attempt, destination: bytes, port: int) -> None:
     attempt.cluster_ip = destination, port
     attempt.fallbacks = cluster_ip.choices(decision.service, attempt.cluster_ip, first, decide)
     _execute(attempt, *next(attempt.fallbacks))
+
+
+def _decide_own_link(attempt: Attempt, raw: bytes) -> Decision | None:
+    """Note the scope of a link-local destination. If the program has added that address itself, return the decision."""
+    program, table, (destination, port) = attempt.program, attempt.worker.table, sockaddr.decode(raw)
+    attempt.scope = sockaddr.scope_id(raw) or link_local.interface_of(program, attempt.sock)
+    if vip_and_destination(program.identity, destination)[0] == program.identity.vip:
+        if not attempt.scope:
+            raise Failure(errno.EINVAL)
+        return None
+    if not procfs.has_ipv6_address(attempt.call.tid, destination, attempt.scope):
+        return None
+    rows = [row for row in table.services(program.number, IPPROTO_TCP) if row.port == port]
+    return resolve(program.identity, destination, port, rows, table.policy.access(), is_own=True)
 
 
 def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
@@ -266,8 +286,8 @@ def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> b
 
 
 def _in_background(attempt: Attempt, destination: bytes, port: int) -> BackgroundConnect:
-    source = attempt.source_name(attempt.program.identity.source_for(destination))
-    return BackgroundConnect.begin(attempt, Note(REMOTE, *source, destination, port))
+    source = attempt.program.identity.source_for(destination)
+    return BackgroundConnect.begin(attempt, attempt.note(REMOTE, source, destination, port))
 
 
 def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
@@ -300,8 +320,8 @@ def _connect_to_service(attempt: Attempt, reach: Reach, port: int) -> None:
     if len(ordered) > 1:
         ordered = worker.balancer.order(reach, attempt.program)
         worker.balancer.count(ordered)
-    source = attempt.bound_source(reach.destination) if attempt.bound_address else reach.source
-    note = Note(UNIX, *attempt.source_name(source or reach.source), reach.destination, port)
+    source = attempt.bound_source(reach.destination) if attempt.binding else reach.source
+    note = attempt.note(UNIX, source or reach.source, reach.destination, port)
     try_instances(attempt, reach, ordered, note)
 
 
@@ -390,7 +410,7 @@ def _connect_to_resolver(attempt: Attempt, destination: bytes, port: int) -> Non
     """Connect a DNS query over TCP to the relay, whatever its destination."""
     identity = attempt.program.identity
     source = destination if is_loopback(destination) else identity.source_for(destination)
-    note = Note(UNIX, *attempt.source_name(source), destination, port)
+    note = attempt.note(UNIX, source, destination, port)
     with dns_delivery(attempt.program, destination) as deliver:
         _connect_locally(attempt, options.AUTO, deliver, note)
 

@@ -21,16 +21,15 @@ from appswitch.linux import credentials, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PRIORITY
 from appswitch.linux.view import release, view
-from appswitch.model.address import pack
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
 from appswitch.trap import listener_options, sigpipe
-from appswitch.trap.calls.bind import bind_ephemeral
+from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.options import TCP
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
-from appswitch.trap.sockets import Listener
+from appswitch.trap.sockets import Listener, name_of
 from appswitch.trap.worker import Worker
 
 #: With this inherited option, close() resets accepted connections. Only TCP can do that.
@@ -124,7 +123,9 @@ def _create_listener(
         bind_ephemeral(worker, program, sock, sockaddr.encode(family, address, 0))
         address, port = name_of(sock)
     try:
-        listen_natively(sock, 1)  # listen natively first, so that the kernel detects EADDRINUSE and EINVAL
+        # Listen natively first, so that the kernel detects EADDRINUSE and EINVAL. Old connections do not count.
+        with reusing_address(sock):
+            listen_natively(sock, 1)
     except Failure as failure:
         if failure.errno != errno.EADDRINUSE or not worker.listeners.drop_closed(program, port):
             raise
@@ -250,8 +251,3 @@ def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Liste
     listener.holder = program.group(call.tid), caller_fd
     listener_options.persist(listener)
     return sock
-
-
-def name_of(sock: Borrowed) -> tuple[bytes, int]:
-    host, port = sock.getsockname()[:2]
-    return pack(host.split("%")[0]), port

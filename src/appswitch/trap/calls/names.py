@@ -10,37 +10,33 @@ import errno
 import select
 import socket
 
-from appswitch.launch.namespace_setup import ACCEPTOR_PORT
-from appswitch.linux import sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.view import release
-from appswitch.model.address import is_loopback, is_v4, pack
+from appswitch.linux.view import release, view
+from appswitch.model.address import is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Peers
 from appswitch.peer.tcp import is_connecting
 from appswitch.table.ends import TCP, UNIX, End
+from appswitch.trap.link_local import encode_name
 from appswitch.trap.namespaces import NestedNamespace, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, cookie_of
+from appswitch.trap.transports.acceptors import is_acceptor_connection
 from appswitch.trap.worker import Worker
 
 
 def getsockname(worker: Worker, program: TrappedProgram, call: Call) -> None:
     sock = program.borrow(call, call.a0)
     try:
-        cookie = cookie_of(sock)
-        end = end_or_blank(worker, program, sock)
-        listener = worker.listeners.of(cookie, sock) if end is None else None
+        if (end := end_or_blank(worker, program, sock)) is not None:
+            name = encode_name(program, sock, end.family, end.local)
+        elif (listener := worker.listeners.of(cookie_of(sock), sock)) is not None:
+            native = view(listener.native) if listener.native >= 0 else None
+            name = encode_name(program, native, listener.family, listener.name)
+        else:
+            name = b""
     finally:
         release(sock)
-    if end is not None:
-        family, (address, port) = end.family, end.local
-    elif listener is not None:
-        family, (address, port) = listener.family, listener.name
-    else:
-        program.proceed(call)
-        return
-    program.write_sized(call, call.a1, call.a2, sockaddr.encode(family, address, port))
-    program.reply(call)
+    _answer(program, call, name)
 
 
 def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
@@ -53,15 +49,21 @@ def getpeername(worker: Worker, program: TrappedProgram, call: Call) -> None:
         connected = end is None or (not _was_reset(sock) if end.kind == UNIX else _is_connected(sock))
         if not connected and (pending := worker.background.get(cookie) or worker.remote_connects.get(cookie)):
             connected = pending.promised and is_connecting(sock)  # promised: SO_ERROR has already reported success
+        if end is not None and (end.closed or cookie in worker.connecting or not connected):
+            raise Failure(errno.ENOTCONN)
+        name = b"" if end is None else encode_name(program, sock, end.family, end.peer)
     finally:
         release(sock)
-    if end is None:
+    _answer(program, call, name)
+
+
+def _answer(program: TrappedProgram, call: Call, name: bytes) -> None:
+    """Answer with this sockaddr, or leave the call to the kernel if it is empty."""
+    if name:
+        program.write_sized(call, call.a1, call.a2, name)
+        program.reply(call)
+    else:
         program.proceed(call)
-        return
-    if end.closed or cookie in worker.connecting or not connected:
-        raise Failure(errno.ENOTCONN)
-    program.write_sized(call, call.a1, call.a2, sockaddr.encode(end.family, *end.peer))
-    program.reply(call)
 
 
 def _was_reset(sock: Borrowed) -> bool:
@@ -89,23 +91,14 @@ def end_or_blank(worker: Worker, program: TrappedProgram, sock: Borrowed) -> End
 
 def _blank_end(peers: Peers, program: TrappedProgram, sock: Borrowed) -> End | None:
     """Return an end without addresses if the switch made this connection, and otherwise None."""
-    try:
-        names = sock.getpeername(), sock.getsockname()
-    except OSError:
-        return None
-    if sock.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) != socket.SOCK_STREAM:
+    if not _is_connected(sock) or sock.getsockopt(socket.SOL_SOCKET, socket.SO_TYPE) != socket.SOCK_STREAM:
         return None
     family = sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN)
     if family == socket.AF_UNIX and peers.is_ours(sock) and is_of_host(sock):
         kind, family = UNIX, socket.AF_INET if is_v4(program.identity.vip) else socket.AF_INET6
-    elif family in (socket.AF_INET, socket.AF_INET6) and any(_is_acceptor(*name[:2]) for name in names):
+    elif family in (socket.AF_INET, socket.AF_INET6) and is_acceptor_connection(sock):
         kind = TCP
     else:
         return None
     unknown = pack("0.0.0.0" if family == socket.AF_INET else "::"), 0
     return End(cookie_of(sock), program.number, kind, family, server=True, local=unknown, peer=unknown, closed=True)
-
-
-def _is_acceptor(host: str, port: int) -> bool:
-    """Return whether this is the listener at which the worker makes local TCP connections."""
-    return port == ACCEPTOR_PORT and is_loopback(pack(host.partition("%")[0]))

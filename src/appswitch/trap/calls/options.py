@@ -13,17 +13,18 @@ import socket
 from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux import sockaddr, sockopt
+from appswitch.linux import sockopt
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PRIORITY, SO_RCVTIMEO
 from appswitch.linux.view import release
 from appswitch.peer import handoff
-from appswitch.table.ends import HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
+from appswitch.table.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap import listener_options
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
+from appswitch.trap.link_local import encode_name
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import SUPPORTED_BY_UNIX
@@ -38,6 +39,7 @@ _RCVTIMEO = ((SOL_SOCKET, SO_RCVTIMEO), (SOL_SOCKET, sockopt.SO_RCVTIMEO_NEW))
 _PEERNAME, _BUF_LOCK = (SOL_SOCKET, sockopt.SO_PEERNAME), (SOL_SOCKET, sockopt.SO_BUF_LOCK)
 _LINGER = (SOL_SOCKET, socket.SO_LINGER)
 _ERROR, _DOMAIN = (SOL_SOCKET, sockopt.SO_ERROR), (SOL_SOCKET, SO_DOMAIN)
+_REUSEADDR = (SOL_SOCKET, sockopt.SO_REUSEADDR)
 _NODELAY, _INFO = (IPPROTO_TCP, socket.TCP_NODELAY), (IPPROTO_TCP, socket.TCP_INFO)
 _TOS, _V6ONLY = (IPPROTO_IP, socket.IP_TOS), (IPPROTO_IPV6, socket.IPV6_V6ONLY)
 REUSEPORT = {(SOL_SOCKET, name) for name in sockopt.REUSEPORT_PROGRAMS}
@@ -128,6 +130,9 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _ERROR:
         _pending_error(worker, program, call)
         return
+    if (level, name) == _REUSEADDR:
+        _reuses_address(worker, program, call)
+        return
     emulated = _emulated_socket(worker, program, call, level, name, setting=False)
     if emulated is None:
         program.proceed(call)
@@ -152,9 +157,9 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
     if (level, name) == _PEERNAME:
         with program.socket_of(call) as sock:
             end = end_or_blank(worker, program, sock)
-        if end is None or end.closed:
-            raise Failure(errno.ENOTCONN)
-        value = sockaddr.encode(end.family, *end.peer)
+            if end is None or end.closed:
+                raise Failure(errno.ENOTCONN)
+            value = encode_name(program, sock, end.family, end.peer)
         if len(value) < length:
             raise Failure(errno.EINVAL)
     elif (level, name) == _V6ONLY and listening and (listener := worker.listeners.known(cookie)):
@@ -202,6 +207,16 @@ def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
     program.proceed(call)
 
 
+def _reuses_address(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Answer SO_REUSEADDR, with the kernel's value unless the worker has set it (`trap.bound_ports`)."""
+    with program.socket_of(call) as sock:
+        end = worker.end_of(cookie_of(sock), sock)
+    if end is not None and end.binding & HIDDEN_REUSE:
+        _answer_int(program, call, 0)
+    else:
+        program.proceed(call)
+
+
 def _answer_int(program: TrappedProgram, call: Call, number: int) -> None:
     _write_int(program, call, number)
     program.reply(call)
@@ -247,6 +262,8 @@ def _emulated_socket(
         if end is not None:
             if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # these would act on the host
+            if setting and (level, name) == _REUSEADDR:
+                end.binding &= ~HIDDEN_REUSE
             if setting and cookie in worker.background:
                 program.touch(cookie, level, name)
             # Every socket hides its real peer from getsockopt(), and a host's socket also its real family.

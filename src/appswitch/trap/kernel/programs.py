@@ -37,6 +37,7 @@ from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.kernel.tcp_tables import TcpTables
 from appswitch.trap.namespaces import is_in_switch_namespace
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
+from appswitch.trap.sockets import name_of
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
 
@@ -162,7 +163,7 @@ class KernelCalls:
                 raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)
             with bound_ports.occupied(wanted_port):
                 self._bind_twin(program, twin, raw)
-            address, port = listen.name_of(twin)
+            address, port = name_of(twin)
         bound = layout.BOUND_PORT if is_any(address) else layout.BOUND_ADDRESS
         new_state = state._replace(local=address, local_port=port, bound=bound)
         if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT):
@@ -207,7 +208,7 @@ class KernelCalls:
     def _open(self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
         """Listen at a real port, and publish a Unix listener at which the worker accepts clients without hooks."""
         worker, identity, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
-        address, port = listen.name_of(twin)
+        address, port = name_of(twin)
         state = hooks.state(sock)._replace(local=address, local_port=port, program=program.number)
         state = state._replace(bound=state.bound or layout.BOUND_PORT)
         gate = Gate(new_id(), instance, layout.SERVICE_GATE, program.number, identity.source4, identity.source6)

@@ -21,16 +21,17 @@ from appswitch.linux import clock, epoll, libc, procfs, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import release, view
-from appswitch.model.address import LOOPBACK4, LOOPBACK6, is_any, is_loopback, pack, unpack
+from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, is_any, is_link_local6, is_loopback, pack, unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.cluster_ip import Address, Choice
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
-from appswitch.table.ends import TCP, End, Options
+from appswitch.table.ends import BOUND, SHARES_PORT, TCP, End, Options
+from appswitch.trap import bound_ports
 from appswitch.trap.epolls import release_items
-from appswitch.trap.program import Borrowed, TrappedProgram, as_int, cookie_of
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.transports import dups
 from appswitch.trap.worker import Worker
 
@@ -64,8 +65,9 @@ class Attempt:
         self.sock = sock
         self._owns = True
         self.number = as_int(call.a0)
-        self.cookie = self.family = self.bound_port = self.server_program = 0
-        self.bound_address = ""
+        self.cookie = self.family = self.server_program = 0
+        self.bound_address, self.bound_port, self.binding = ANY, 0, 0  # `binding` is as in `End`
+        self.scope = 0  # the scope id of a link-local destination
         self.previous_end: End | None = None  # set if an earlier connect() installed this socket
         self.dual = False  # whether the server listens on IPv6 and also accepts IPv4
         self.window: bytes | None = None  # the SO_RCVBUF of the server's listener, if it has set one
@@ -95,21 +97,30 @@ class Attempt:
         """Inspect the socket, and return whether the program sees it as connectable TCP. Raises NestedNamespace."""
         sock = self.sock
         self.cookie = cookie_of(sock)
-        self.previous_end = self.worker.end_of(self.cookie, sock)
-        if self.previous_end is not None:
-            self.family = self.previous_end.family
+        end = self.previous_end = self.worker.end_of(self.cookie, sock)
+        if end is not None:
+            self.family = end.family
+            if end.binding & BOUND:
+                self.binding = end.binding
+                self.bound_address, self.bound_port = bound_ports.unbound_name(end)
             return True
         if sock.getsockopt(SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP:
             return False
         name = sock.getsockname()
         self.family, self.bound_port = (_INET if len(name) == 2 else _INET6), name[1]
         if self.bound_port:
-            self.bound_address = name[0]
+            self.bound_address = pack(name[0].partition("%")[0])
+            self.binding = bound_ports.binding_of(sock, self.bound_address)
         return True
 
     @property
     def is_native(self) -> bool:
         return self.previous_end is None or self.previous_end.kind == TCP
+
+    @property
+    def is_to_itself(self) -> bool:
+        """Whether the chosen instance is the program's own listener, at an address of its own namespace."""
+        return self.row is not None and self.row.program == self.program.number and self.cluster_ip is None
 
     def open_flags(self) -> int:
         """Return the flags of the caller's descriptor, including O_NONBLOCK and O_CLOEXEC."""
@@ -120,13 +131,23 @@ class Attempt:
 
     def bound_source(self, destination: bytes) -> bytes:
         """Return the address that the program bound, if the destination shares its virtual IP, and otherwise b""."""
-        address = pack(self.bound_address.split("%")[0])
-        is_own_vip = is_loopback(destination) or destination == self.program.identity.vip
-        return address if is_own_vip and not is_any(address) else b""
+        is_own_vip = is_loopback(destination) or is_link_local6(destination) or destination == self.program.identity.vip
+        return self.bound_address if is_own_vip and not is_any(self.bound_address) else b""
 
-    def source_name(self, source: bytes) -> tuple[bytes, int]:
-        """Return the client's address as both sides will see it, with its bound port or else a virtual one."""
-        return source, self.bound_port or self.worker.source_ports.next(source)
+    def note(self, kind: int, source: bytes, destination: bytes, port: int) -> Note:
+        """Return the addresses that both sides will see, with the bound port or else a virtual one. Raises Failure."""
+        self.check_unique(source, destination, port)
+        return Note(kind, source, self.bound_port or self.worker.source_ports.next(source), destination, port)
+
+    def check_unique(self, source: bytes | None, destination: bytes, port: int) -> None:
+        """Raise Failure(EADDRNOTAVAIL) if another socket that shares the bound port has this very connection.
+
+        `source` is None if the kernel will choose it.
+        """
+        if self.binding & SHARES_PORT:
+            peer = self.cluster_ip or (destination, port)
+            if self.worker.bound_clients.is_connected(self.program, source, self.bound_port, peer, self.cookie):
+                raise Failure(errno.EADDRNOTAVAIL)
 
     def options_to_copy(self) -> list[tuple[int, bytes]]:
         """Return the SOL_SOCKET options to copy to a replacement, as (name, value)."""
@@ -175,8 +196,10 @@ class Attempt:
             in_progress,
             options=options,
             to=self.server_program,
+            binding=self.binding,
         )
         self.worker.ends.add(end, connected)
+        self.worker.bound_clients.add(end)
         return end
 
     def flow(self, destination: bytes, port: int) -> Flow:
@@ -251,7 +274,7 @@ class Attempt:
             dups.exchange(program, call, self._description, ours)
 
     def connect_native(self, address: bytes) -> int:
-        """Connect the caller's own socket to a `loopback_address` of its namespace. Returns the errno, or 0."""
+        """Connect the caller's own socket to an address of its namespace. Returns the errno, or 0."""
         # In another namespace this would reach another program's port, or hang for minutes.
         if not self.program.owns(self.sock):
             return errno.ENETUNREACH

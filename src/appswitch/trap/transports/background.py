@@ -253,7 +253,7 @@ class BackgroundConnect(DetachedConnect):
         if code := self.veto():
             self.fail(code)
             return None
-        attempt.family, attempt.previous_end = old.family, None
+        attempt.family, attempt.binding, attempt.previous_end = old.family, old.binding, None
         copy_to_remote(attempt.program.touched_options(old.cookie, attempt.sock), real)
         fcntl.fcntl(real, fcntl.F_SETFL, 0)
         attempt.copy_settings(real)

@@ -12,19 +12,18 @@ import fcntl
 import os
 import select
 import socket
-import sys
 from collections.abc import Callable
 from contextlib import closing, nullcontext
 from socket import SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import routes, sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.model.address import is_loopback, pack
+from appswitch.model.address import is_loopback
 from appswitch.model.flow import Flow
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import EGRESS
 from appswitch.trap.program import Failure, TrappedProgram, cookie_of
-from appswitch.trap.sockets import apply_options
+from appswitch.trap.sockets import apply_options, name_of
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
 from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Worker
@@ -32,12 +31,16 @@ from appswitch.trap.worker import Worker
 #: The events of a socket whose connect() has finished.
 CONNECTED = select.EPOLLOUT | select.EPOLLERR
 _CLOSED_PORT = 0  # nothing can listen there
-_SCOPE_OFFSET = 24  # the offset of the scope id in a struct sockaddr_in6
 
 
 def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
     """Start the connection on a new socket, install that in the caller, and answer when it is established or fails."""
     worker, program, call = attempt.worker, attempt.program, attempt.call
+    source = program.identity.source_for(destination)
+    sees_real_address = program.engine is not None and (
+        program.engine.container.engine_first or is_loopback(destination)
+    )
+    attempt.check_unique(None if sees_real_address else source, destination, port)
     with nullcontext() if program.engine is None else program.engine.entered():
         address = _address(attempt.family, destination, port)
         new = _socket.socket(attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
@@ -55,11 +58,9 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
         if not nonblocking:
             fcntl.fcntl(new.fileno(), fcntl.F_SETFL, 0)
         attempt.exchange(new)
-        real_address, source_port = new.getsockname()[:2]
-        source = program.identity.source_for(destination)
-        if program.engine is not None and (program.engine.container.engine_first or is_loopback(destination)):
-            source = pack(real_address.partition("%")[0])  # the container sees its real address, not a virtual IP
-        note = Note(EGRESS, source, source_port, destination, port)
+        real_address, real_port = name_of(new)
+        source = real_address if sees_real_address else source
+        note = Note(EGRESS, source, attempt.bound_port or real_port, destination, port)
         attempt.register_end(cookie_of(new), EGRESS, note, {}, in_progress=False)
         worker.counters.add("egress")
         if nonblocking:
@@ -72,12 +73,11 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
 
 def _address(family: int, destination: bytes, port: int) -> bytes:
     """Encode the destination. A link-local address gets the host's interface, because the program sees only one."""
-    address = sockaddr.encode(family, destination, port)
     try:
         scope = routes.scope_id(destination)
     except OSError as error:
         raise Failure(error.errno or errno.ENETUNREACH) from None
-    return address[:_SCOPE_OFFSET] + scope.to_bytes(4, sys.byteorder) if scope else address
+    return sockaddr.encode(family, destination, port, scope)
 
 
 def wait_established(

@@ -21,7 +21,8 @@ from appswitch.linux.view import view
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.table.ends import UNIX, End
+from appswitch.peer.tcp import reset_on_close
+from appswitch.table.ends import TCP, UNIX, End
 from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import tcp, unix
@@ -38,7 +39,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
     """
     worker = attempt.worker
     nonblocking = bool(attempt.open_flags() & os.O_NONBLOCK)
-    if unix.is_possible(attempt, row.transport):
+    if unix.is_possible(attempt, row.transport, waits=True):
         ours, theirs = _connecting_pair()
         with ExitStack() as on_failure, ours:
             on_failure.callback(theirs.close)
@@ -167,6 +168,8 @@ def _deliver_later(worker: Worker, row: Service, fd: int, note: Note) -> None:
             os.close(fd)
         worker.backlog_waiters.wake_one(row.cookie)
 
+    if note.kind == TCP:
+        reset_on_close(view(fd))  # as in the queue itself (`handoff.send`)
     worker.backlog_waiters.hold(row, fd, note, retry)
 
 

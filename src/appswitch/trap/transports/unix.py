@@ -38,13 +38,22 @@ _QUICKACK = (IPPROTO_TCP, socket.TCP_QUICKACK)  # this option is not permanent (
 _RESET_AT_CLOSE = (socket.SO_LINGER, RESET_AT_CLOSE)
 
 
-def is_possible(attempt: Attempt, service_transport: str) -> bool:
-    """Return whether a Unix socket may replace the caller's. In doubt it stays TCP (docs/transparency.md)."""
+def is_possible(attempt: Attempt, service_transport: str, *, waits: bool = False) -> bool:
+    """Return whether a Unix socket may replace the caller's. In doubt it stays TCP (docs/transparency.md).
+
+    A program's connection to itself stays TCP, unless it `waits` for queue space: only a Unix socket can do that.
+    """
     if not attempt.is_native:
         attempt.find_registrations()
         return True  # its own TCP socket was already replaced
+    if attempt.scope:
+        return False  # only a TCP socket remembers the interface of a link-local address
     program, call = attempt.program, attempt.call
-    is_safe = attempt.worker.buffers.enough and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
+    is_safe = (
+        attempt.worker.buffers.enough
+        and (waits or not attempt.is_to_itself)
+        and not sigpipe.dies_of_sigpipe(call.tid, call.ip)
+    )
     if not options.unix_is_wanted(program.options.transport, service_transport, is_safe):
         return False
     if not TCP_ONLY.isdisjoint(program.touched.get(attempt.cookie, ())):

@@ -17,7 +17,6 @@ DIFFERENCES: dict[str, tuple[tuple[str, ...], str]] = {
     "shut_unasked": ((UNIX,), "shutdown() before connect() has succeeded is forgotten, or the next one gives 0"),
     "shut_listener": ((UNIX, TCP), "a listener that was shut down: poll tells of data, connect() gives EISCONN"),
     "listener_late": ((UNIX, TCP), "four options that are set on a listener are not inherited by what it accepts"),
-    "disconnected_name": ((TCP,), "after connect(AF_UNSPEC) getsockname() tells another port than before"),
     "edge": ((UNIX,), "EPOLLET reports OUT once more when the peer has read or accepted"),
     "refused_name": ((UNIX, TCP), "after a refused connect() getsockname() may tell a loopback address"),
     "rebind": ((UNIX, TCP), "a port that connections use may be bound again"),

@@ -185,7 +185,7 @@ class Play:
         return result
 
     def port_of(self, process: _Process, slot: int, file: File) -> int:
-        if not file.port and not self.differs("disconnected_name", file.state == "disconnected"):
+        if not file.port:
             name = process.act("getsockname", slot)
             file.port = name[1] if isinstance(name, list) else 0
         return file.port
@@ -380,7 +380,6 @@ class Play:
         self.settle(process, slot, file)
         self.without("shut_listener", file.state == "shut")
         self.without("refused_name", file.state == "refused")
-        self.without("disconnected_name", file.state == "disconnected")
         return self.address(process.act("getsockname", slot))
 
     def _getpeername(self, process: _Process, slot: int) -> Any:

@@ -1,0 +1,130 @@
+"""Decides whether a TCP port that a client has bound is still in use, where the kernel cannot.
+
+connect() may replace the socket that holds the port. The port then stays reserved by the worker's record of the
+connection (`End`), whose `binding` says how it may be shared. A connection that stays in the program's namespace gets
+a hidden SO_REUSEADDR, so that its port can be bound again while it is in TIME_WAIT or belongs to a closed listener.
+"""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Callable
+from socket import AF_INET6, IPPROTO_IPV6, IPV6_V6ONLY, SO_DOMAIN, SO_REUSEADDR, SO_REUSEPORT, SOL_SOCKET
+
+from appswitch.linux import sock_diag
+from appswitch.linux.view import View
+from appswitch.model.address import ANY, ANY4, is_any, is_v4
+from appswitch.table.ends import (
+    BOUND,
+    HIDDEN_REUSE,
+    REUSES_ADDRESS,
+    REUSES_PORT,
+    SHARES_PORT,
+    TCP,
+    UNIX,
+    WILDCARD,
+    End,
+    Ends,
+)
+from appswitch.trap import engine_network
+from appswitch.trap.program import TrappedProgram
+
+Name = tuple[bytes, int]
+
+
+def binding_of(sock: View, address: bytes) -> int:
+    """Return the `End.binding` of a socket that is bound to this address."""
+    return (
+        BOUND
+        | (WILDCARD if is_any(address) else 0)
+        | (REUSES_ADDRESS if sock.getsockopt(SOL_SOCKET, SO_REUSEADDR) else 0)
+        | (REUSES_PORT if sock.getsockopt(SOL_SOCKET, SO_REUSEPORT) else 0)
+    )
+
+
+def allow_rebinding(sock: View) -> int:
+    """Set SO_REUSEADDR on a connection. Returns HIDDEN_REUSE for its `End.binding`, or 0 if the program has set it."""
+    if sock.getsockopt(SOL_SOCKET, SO_REUSEADDR):
+        return 0
+    sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
+    return HIDDEN_REUSE
+
+
+def overlaps(sock: View, address: bytes, other: bytes) -> bool:
+    """Return whether binding the socket to `address` concerns another socket's address, by the rules of bind(2)."""
+    if is_v4(address) == is_v4(other):
+        return address == other or is_any(address) or is_any(other)
+    is_v6 = sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6
+    return address == ANY and is_v6 and not sock.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)
+
+
+def is_held_by_connections(program: TrappedProgram, sock: View, name: Name) -> bool:
+    """Return whether connections in the program's namespace use this address and port, and no socket is only bound."""
+    address, port = name
+    if port not in program.connection_ports and not program.is_recovered:
+        return False
+    users = [user for user in sock_diag.tcp_port_users(program.diag, port) if overlaps(sock, address, user.address)]
+    return bool(users) and all(user.is_connection for user in users)
+
+
+def unbound_name(end: End) -> Name:
+    """Return the name that a bound client had before it connected."""
+    address, port = end.local
+    return (ANY if end.family == AF_INET6 else ANY4) if end.binding & WILDCARD else address, port
+
+
+class BoundClients:
+    """The ends of the clients that bound their port. `diag` is a sock_diag socket of the host's namespace."""
+
+    def __init__(self, ends: Ends, diag: socket.socket) -> None:
+        self._ends, self._diag = ends, diag
+        #: By program and port. close() is not trapped, so an end stays until a conflict makes us look for its socket.
+        self._by_program: dict[int, dict[int, list[End]]] = {}
+        for end in ends:
+            self.add(end)
+
+    def add(self, end: End) -> None:
+        """Reserve the port of an end, if its socket was bound."""
+        if end.binding & BOUND:
+            ports, port = self._by_program.setdefault(end.program, {}), end.local[1]
+            ports[port] = [*(other for other in ports.get(port, ()) if self._ends.get(other.cookie) is other), end]
+
+    def forget_program(self, program: TrappedProgram) -> None:
+        self._by_program.pop(program.number, None)
+
+    def reserves(self, program: TrappedProgram, sock: View, name: Name) -> bool:
+        """Return whether a client keeps this socket from binding the address and port."""
+        address, port = name
+
+        def conflicts(end: End) -> bool:
+            return not end.binding & binding_of(sock, address) & SHARES_PORT and overlaps(sock, address, end.local[0])
+
+        return self._is_any_open(program, port, conflicts)
+
+    def is_connected(self, program: TrappedProgram, source: bytes | None, port: int, peer: Name, cookie: int) -> bool:
+        """Return whether another socket than `cookie` is connected to `peer` from this address (None: any) and port."""
+
+        def is_same(end: End) -> bool:
+            return source in (None, end.local[0]) and end.peer == peer and not end.closed and end.cookie != cookie
+
+        return self._is_any_open(program, port, is_same)
+
+    def _is_any_open(self, program: TrappedProgram, port: int, matches: Callable[[End], bool]) -> bool:
+        ports = self._by_program.get(program.number, {})
+        ends = [end for end in ports.get(port, ()) if self._ends.get(end.cookie) is end and matches(end)]
+        for kind in {end.kind for end in ends}:
+            live = self._open_sockets(program, kind)
+            if any(end.cookie in live for end in ends):
+                return True
+            for number, known in list(ports.items()):  # the listing is slow, so use it for all ports
+                ports[number] = [end for end in known if end.kind != kind or end.cookie in live]
+                if not ports[number]:
+                    del ports[number]
+        return False
+
+    def _open_sockets(self, program: TrappedProgram, kind: int) -> set[int]:
+        if kind == UNIX:
+            return sock_diag.unix_cookies(self._diag)
+        if kind == TCP:
+            return sock_diag.tcp_cookies(program.diag)
+        return sock_diag.tcp_cookies(self._diag) | engine_network.tcp_cookies()

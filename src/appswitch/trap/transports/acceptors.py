@@ -1,0 +1,181 @@
+"""Makes a TCP connection between the caller's socket and an *acceptor*, a listener of the worker in its namespace.
+
+The functions return a `Connection`. A `Note` has the virtual addresses that both sides will see.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import functools
+import select
+import socket
+import time
+from collections.abc import Iterator, Sequence
+from socket import (
+    AF_INET,
+    AF_INET6,
+    IPPROTO_IP,
+    IPPROTO_IPV6,
+    IPPROTO_TCP,
+    IPV6_V6ONLY,
+    SO_RCVBUF,
+    SOL_SOCKET,
+    TCP_DEFER_ACCEPT,
+    TCP_QUICKACK,
+)
+
+from appswitch.launch.namespace_setup import ACCEPTOR_PORT
+from appswitch.linux import other_namespace
+from appswitch.linux.sockopt import IP_MINTTL, SO_BUF_LOCK
+from appswitch.linux.view import View
+from appswitch.model.address import is_loopback, is_v4, pack
+from appswitch.peer import handoff
+from appswitch.peer.handoff import Note
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram
+from appswitch.trap.sockets import name_of
+from appswitch.trap.transports.attempt import Attempt, loopback_address
+
+#: The result of the caller's connect(), which is 0 or EINPROGRESS, and the accepted socket.
+Connection = tuple[int, socket.socket]
+
+#: Seconds to wait for a handshake on loopback.
+HANDSHAKE_TIMEOUT = 0.05
+#: With these options the client may delay the last step of the handshake by 200 ms (tcp(7)).
+DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
+#: This IP_MINTTL has no effect. It marks the sockets that were accepted at another port than ACCEPTOR_PORT.
+_MARK = 1
+
+
+@functools.cache
+def acceptor_for(family: int, v4: bool, dual: bool) -> tuple[tuple[int, bool], bytes]:
+    """Return an acceptor's key (its family, and `v4`) and sockaddr, for a client's socket of `family`.
+
+    `v4` means that the destination is IPv4, and `dual` that the server listens on IPv6.
+    """
+    to_v6 = v4 and dual
+    acceptor_family = int(AF_INET6 if to_v6 or not v4 else AF_INET)
+    return (acceptor_family, v4), loopback_address(family, ACCEPTOR_PORT, v4=v4, to_v6=to_v6)
+
+
+def connect(attempt: Attempt, note: Note) -> Connection:
+    """Connect the caller's socket to an acceptor of the server's address family. Raises Failure."""
+    key, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
+    if (acceptor := attempt.program.acceptors.get(key)) is None:
+        raise Failure(errno.EADDRNOTAVAIL)
+    try:
+        return _connect_to(attempt, acceptor, address)
+    except Failure as failure:
+        if failure.errno != errno.EADDRNOTAVAIL:
+            raise
+    # The caller's port already has a connection to the acceptor, though that leads to another server.
+    spare = _spare(attempt.program, key)
+    spare.listen(1)
+    try:
+        return _connect_to(attempt, spare, address[:2] + name_of(spare)[1].to_bytes(2, "big") + address[4:])
+    finally:
+        spare.shutdown(socket.SHUT_RD)
+
+
+def is_acceptor_connection(sock: View) -> bool:
+    """Return whether a connected TCP socket was made with an acceptor, so that its real addresses mean nothing."""
+    try:
+        names = sock.getpeername()[:2], sock.getsockname()[:2]
+    except OSError:  # it has just been reset
+        return True
+    if any(port == ACCEPTOR_PORT and is_loopback(pack(host.partition("%")[0])) for host, port in names):
+        return True
+    return sock.getsockopt(IPPROTO_IP, IP_MINTTL) == _MARK
+
+
+def _connect_to(attempt: Attempt, acceptor: socket.socket, address: bytes) -> Connection:
+    drain(acceptor)
+    with _window_of(acceptor, attempt.window):
+        code = attempt.connect_native(address)
+    if code not in (0, errno.EINPROGRESS):
+        raise Failure(code)
+    if (theirs := accept_peer(attempt, [acceptor])) is None:
+        raise Failure(errno.ECONNREFUSED)
+    return code, theirs
+
+
+def _spare(program: TrappedProgram, key: tuple[int, bool]) -> socket.socket:
+    """Return a socket at the address of this acceptor, which gets a new ephemeral port each time that it listens."""
+    if (spare := program.spare_acceptors.get(key)) is None:
+        acceptor = program.acceptors[key]
+        with contextlib.ExitStack() as on_failure:
+            spare = on_failure.enter_context(other_namespace.socket_beside(acceptor.fileno(), acceptor.family))
+            spare.setblocking(False)
+            spare.setsockopt(IPPROTO_IP, IP_MINTTL, _MARK)
+            if spare.family == AF_INET6:
+                spare.setsockopt(IPPROTO_IPV6, IPV6_V6ONLY, 0)
+            spare.bind((acceptor.getsockname()[0], 0))
+            on_failure.pop_all()
+        program.spare_acceptors[key] = spare
+    return spare
+
+
+@contextlib.contextmanager
+def _window_of(acceptor: socket.socket, size: bytes | None) -> Iterator[None]:
+    """Offer the window that matches the listener's SO_RCVBUF (`size`), if it has set one.
+
+    Otherwise the client builds segments too large for a later, smaller window, and each waits for the persist timer.
+    """
+    if size is None:
+        yield
+        return
+    saved = acceptor.getsockopt(SOL_SOCKET, SO_RCVBUF)
+    # The value was read back doubled (socket(7)).
+    acceptor.setsockopt(SOL_SOCKET, SO_RCVBUF, int.from_bytes(size[:4], "little") // 2)
+    try:
+        yield
+    finally:
+        acceptor.setsockopt(SOL_SOCKET, SO_RCVBUF, saved // 2)
+        acceptor.setsockopt(SOL_SOCKET, SO_BUF_LOCK, 0)  # re-enable window autotuning
+
+
+def drain(listener: View) -> None:
+    """Close any connections in a listener's queue, because the worker did not make them."""
+    while handoff.poll_now(listener.fileno()) == select.POLLIN and (accepted := _accept(listener)) is not None:
+        accepted[0].close()
+
+
+def accept_peer(attempt: Attempt, listeners: Sequence[View]) -> socket.socket | None:
+    """Accept the peer of the caller's socket, which has just connected to one of `listeners`, and close all others.
+
+    Returns None if it does not arrive.
+    """
+    if not DELAYING.isdisjoint(attempt.program.touched.get(attempt.cookie, ())):
+        _acknowledge(attempt.sock)
+    client, deadline = name_of(attempt.sock), time.monotonic() + HANDSHAKE_TIMEOUT
+    by_fd, poll = {listener.fileno(): listener for listener in listeners}, select.poll()
+    for fd in by_fd:
+        poll.register(fd, select.POLLIN)
+    while True:
+        remaining = max(0.0, deadline - time.monotonic())
+        for fd, events in poll.poll(remaining * 1000):
+            if events != select.POLLIN or (accepted := _accept(by_fd[fd])) is None:
+                poll.unregister(fd)
+            elif accepted[1] == client:
+                return accepted[0]
+            else:
+                accepted[0].close()
+        if not remaining:
+            return None
+
+
+def _accept(listener: View) -> tuple[socket.socket, tuple[bytes, int]] | None:
+    """Return a blocking socket from the queue of a readable listener and its peer's name, or None after an error."""
+    try:
+        fd, (host, port, *_) = listener._accept()  # type: ignore[attr-defined]
+    except OSError:
+        return None
+    return socket.socket(fileno=fd), (pack(host.partition("%")[0]), port)
+
+
+def _acknowledge(sock: Borrowed) -> None:
+    """Send the handshake's last ACK now, and restore the program's setting."""
+    saved = sock.getsockopt(IPPROTO_TCP, TCP_QUICKACK)
+    sock.setsockopt(IPPROTO_TCP, TCP_QUICKACK, 1)
+    if not saved:
+        sock.setsockopt(IPPROTO_TCP, TCP_QUICKACK, 0)
