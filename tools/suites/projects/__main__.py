@@ -58,14 +58,15 @@ def _compare(
     def play(suite: Suite, lane: str) -> Outcomes:
         started = time.monotonic()
         outcomes = hosts[lane].play(suite, selection[suite])
+        failed = [test for test, outcome in outcomes.items() if not outcome.passed and outcome.what != "skipped"]
+        if lane == NATIVE and failed:  # A chance failure would take the test out of the comparison.
+            outcomes |= hosts[lane].play(suite, failed)
         for test, outcome in outcomes.items() if options.verbose else ():
             output = "" if outcome.passed else f"\n{outcome.told}"
             print(f"{test} ({lane}): {outcome.what} in {outcome.seconds:.1f} s{output}")
         passed = sum(outcome.passed for outcome in outcomes.values())
-        print(
-            f"{suite.name}, {lane}: {passed} of {len(outcomes)} passed in {time.monotonic() - started:.0f} s",
-            flush=True,
-        )
+        seconds = time.monotonic() - started
+        print(f"{suite.name}, {lane}: {passed} of {len(outcomes)} passed in {seconds:.0f} s", flush=True)
         return outcomes
 
     def judge(suite: Suite, lane: str) -> Judged[str]:

@@ -18,12 +18,16 @@ CAUSES = (
     Cause(
         "The first write to a closed [Unix pair](transparency.md#unix-sockets-in-place-of-tcp) gives `EPIPE`",
         ("unix",),
-        (),
+        ("tcp_read_stop_start",),
     ),
     Cause(
         "`connect()` and `accept()` need [spare descriptors](generators.md#what-a-traced-program-can-notice)",
         ("ptrace",),
-        ("emfile",),
+        (
+            "emfile",
+            "twisted.internet.test.test_tcp.TCPFDPortTestsBuilder_EPollReactorTests.test_closePeerOnEMFILE",
+            "twisted.internet.test.test_tcp.TCPPortTestsBuilder_EPollReactorTests.test_closePeerOnEMFILE",
+        ),
     ),
 )
 
