@@ -20,8 +20,9 @@ static void deliver(const struct attempt *attempt, int theirs, const struct note
 {
     if (attempt->waiter)
         give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
-    else
-        carrier_send(attempt->carrier, theirs, note); /* on failure the caller sees the connection close immediately */
+    else if (!carrier_send(attempt->carrier, theirs, note)) /* the listener has just closed */
+        PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs), note_object(note),
+               boolean(note->word));
     close_now(theirs);
 }
 

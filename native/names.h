@@ -81,7 +81,7 @@
         X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
-        X(ARRIVAL_MS) X(Handshake) X(scope_of)
+        X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue)
 
 #define SKIP(...)
 /* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */

@@ -32,7 +32,7 @@ class Versions:
     """Where a person finds the command of either version; each runs by the same interpreter."""
 
     def __init__(self, today: Command, public: Path, version: str = "0.1.0") -> None:
-        self.today = today
+        self.today, self._version = today, version
         self._place = public / f"released-{version}"
         if not (self._place / "src").exists():
             needs.released(self._place, version)
@@ -47,6 +47,12 @@ class Versions:
             command.write_text(_LAUNCHER.format(python=python, source=str(self._place / "src")))
             command.chmod(0o755)
         return command
+
+    def build_hooks(self) -> None:
+        """Compile the released version's BPF programs, for its kernel generator."""
+        needs.need("clang")
+        needs.extract(self._place, self._version, "native/bpf", "tools/build_bpf.py")
+        subprocess.run([sys.executable, self._place / "tools/build_bpf.py"], check=True)
 
     def replace_files(self, version: str) -> None:
         """Install today's files over the released ones, as pip does, and call them `version`."""

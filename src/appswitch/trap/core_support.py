@@ -55,7 +55,7 @@ from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.table_waiters import TableWaiters
-from appswitch.trap.transports import acceptors, dups, remote, unix
+from appswitch.trap.transports import acceptors, dups, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.worker import Worker
 
@@ -134,6 +134,13 @@ def remote_options(touched: Iterable[tuple[int, int]], old: int, new: int) -> No
 def scope_of(program: TrappedProgram, sock: int) -> int:
     """Return the scope id of a socket's link-local addresses."""
     return link_local.scope_of(program, view(sock))
+
+
+def put_in_queue(
+    worker: Worker, client: TrappedProgram, row: Service, server_fd: int, note: handoff.Note, has_marker: bool
+) -> None:
+    """Queue a connection whose carrier has failed, at another instance if its listener has closed."""
+    full_queue.put(worker, row, server_fd, note._replace(marker=int(has_marker)), client)
 
 
 def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:

@@ -161,6 +161,21 @@ def test_a_replay_is_closed_and_counted(caller: Caller, row: Service, server: Ac
     assert fate(first) == b"mine"
 
 
+def test_headers_are_checked_after_the_listener_has_closed(
+    here: Host, caller: Caller, row: Service, server: Actor, actor_on: Start
+) -> None:
+    used, slow = caller.header(row), caller.header(row)
+    with caller.send(row, used), caller.send(row, slow[:20]) as unfinished:
+        server("take(l)")
+        actor_on(here, "server")("greet(listen(80), 'new')")
+        server("l.close()")
+        assert fate(caller.send(row, caller.header(row))) == b"new"
+        unfinished.sendall(slow[20:])
+        assert fate(unfinished) == b"new"
+    for header in (used, slow, Caller(caller.host, bytes(32)).header(row)):
+        assert fate(caller.send(row, header)) == "reset"
+
+
 def test_single_changed_bits_are_refused(caller: Caller, row: Service, counted: Counted) -> None:
     header = caller.header(row)
     chosen = random.Random(3).sample(range(8 * len(header)), 60)

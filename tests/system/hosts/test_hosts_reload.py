@@ -4,7 +4,7 @@ import itertools
 import os
 import signal
 import socket
-from contextlib import closing, contextmanager
+from contextlib import closing, contextmanager, nullcontext
 
 import pytest
 
@@ -12,7 +12,7 @@ from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import DEADLINE, wait_until
 from support.released import Versions, use
-from system.kernel.using import await_transport, need_hooks
+from system.kernel.using import await_transport, need_hooks, real_port
 
 GENERATORS = ["seccomp", "ptrace", "kernel"]
 GATEWAY = "10.78.0.1"
@@ -116,6 +116,29 @@ def test_clients_of_this_host_reach_the_new_listener_before_the_switch_notices(l
 
 
 @pytest.mark.parametrize("generator", ["seccomp", "kernel"])
+def test_a_published_port_passes_to_a_new_run(lab, actor_on, generator):
+    web = Service(lab, actor_on, generator)
+    options = ["--expose", f"{web.port}:80"]
+    old, hear = web.start("old", options), web.outsider("127.0.0.1")
+    web.start("new", options)
+    with paused(lab[1], "compiler") if generator == "kernel" else nullcontext():
+        old("close()")
+        assert [hear(), hear()] == ["new", "new"]
+    old.close()
+    assert [hear(), hear()] == ["new", "new"]
+
+
+@pytest.mark.parametrize("transport", ["unix", "tcp"])
+def test_a_connect_that_waits_for_space_reaches_the_new_listener(lab, actor_on, transport):
+    """Natively its SYN is retransmitted."""
+    program = actor_on(lab[1], options=["--transport", transport])
+    program("old = listen(80, reuse=SO_REUSEPORT, backlog=0); queued = call('127.0.0.1', 80)")
+    program("waiting, _ = begin_call('127.0.0.1', 80); waiting.settimeout(TIMEOUT)")
+    program("greet(listen(80, reuse=SO_REUSEPORT), 'new'); old.close()")
+    assert program("outcome_of(lambda: read_all(waiting))") == "new"
+
+
+@pytest.mark.parametrize("generator", ["seccomp", "kernel"])
 def test_policy_is_decided_for_the_new_listener(lab, actor_on, generator):
     web = Service(lab, actor_on, generator)
     apply(lab[1], "default = 'allow'\n" + rule("deny", "tag = 'role=guest'", "tag = 'version=2'"))
@@ -171,6 +194,42 @@ def test_a_new_worker_takes_over(lab, actor_on, generator):
         web.start("new", web.at_gateway)
         old("close()")
         assert [hear() for hear in clients] == ["new", "new"]
+
+
+def test_the_kernel_generator_in_a_narrow_port_range(hosts, actor_on):
+    """Lingering ports give way to new listeners, and to a socket that listens at its own port again."""
+    need_hooks()
+    [host] = hosts(1)
+    host.up("--node-interface", "eth0", "--workers", "1", "--port-range", "40000-40007")
+    server = actor_on(host, "web", options=["--generator", "kernel"])
+    server("old = listen(80, reuse=SO_REUSEPORT)")
+    for _ in range(6):
+        server("new = listen(80, reuse=SO_REUSEPORT); old.close(); old = new")
+    assert "--port-range is full" not in host.cli("logs")
+    server("new = listen(80, reuse=SO_REUSEPORT); old.shutdown(SHUT_RD); old.listen()")
+    assert host.namespace.do("ss", "-Hltn", f"sport = :{real_port(host, server, 'old')}").count("LISTEN") == 2
+    server("new.close(); greet(old, 'again')")
+    assert server("hear('web', 80)") == "again"
+
+
+def test_hooks_of_a_released_version(hosts, actor_on, appswitch_command, public):
+    """They have no backstops, so only the clients that pass the worker reach the new listener."""
+    need_hooks()
+    [host] = hosts(1)
+    versions = Versions(appswitch_command, public, "0.3.0")
+    versions.build_hooks()
+    use(host, versions.released)
+    host.up("--workers", "1")
+    server = actor_on(host, "web", options=["--generator", "kernel"])
+    server("old = listen(80, reuse=SO_REUSEPORT)")
+    use(host, appswitch_command)
+    host.cli("up", "--upgrade")
+    client = actor_on(host)
+    server("greet(listen(80, reuse=SO_REUSEPORT), 'new')")
+    with paused(host, "compiler"):
+        server("old.close()")
+        assert client("[outcome('web', 80) for _ in range(2)]") == ["new", "new"]
+    assert server("[outcome('web', 80) for _ in range(9)]") == ["new"] * 9
 
 
 def test_a_released_client_and_a_narrow_port_range(hosts, actor_on, appswitch_command, public):

@@ -1,19 +1,13 @@
 """Programs with the hooks of the released version, beside those that start after an upgrade."""
 
-import subprocess
-import sys
-
-from support import needs
 from support.released import Versions, use
 from system.kernel.using import need_hooks, transport
 
 
 def test_old_programs_keep_working_and_new_ones_get_new_hooks(hosts, kernel_on, appswitch_command, public):
     need_hooks()
-    needs.need("clang")
-    versions, place = Versions(appswitch_command, public, "0.3.0"), public / "released-0.3.0"
-    needs.extract(place, "0.3.0", "native/bpf", "tools/build_bpf.py")
-    subprocess.run([sys.executable, place / "tools/build_bpf.py"], check=True)
+    versions = Versions(appswitch_command, public, "0.3.0")
+    versions.build_hooks()
     [host] = hosts(1)
     use(host, versions.released)
     host.up("--workers", "1")

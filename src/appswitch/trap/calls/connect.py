@@ -43,7 +43,7 @@ from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.gateway import GatewayConnect
-from appswitch.trap.transports.local_failover import offer
+from appswitch.trap.transports.local_failover import CLOSED, offer
 from appswitch.trap.worker import Handler, Worker
 
 _DNS_PORT = 53
@@ -329,16 +329,14 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
     """Try each instance in order. If none takes it, wait for one whose queue is `full`, or else fail the call."""
     worker, port = attempt.worker, note.server_port
     attempt.reach = reach
-    taken, full, untried = offer(
-        worker, ordered, partial(_reserve, attempt), (ConnectionRefusedError, FileNotFoundError)
-    )
+    taken, full, untried = offer(worker, ordered, partial(_reserve, attempt), CLOSED)
     if taken is not None:
         row, slot = taken
         if isinstance(slot, Listener):
             _connect_locally(attempt, row.transport, partial(deliver_established, worker, slot), note)
         else:
             with closing(slot):
-                _connect_locally(attempt, row.transport, partial(_by_carrier, slot), note, queued=True)
+                _connect_locally(attempt, row.transport, partial(_by_carrier, attempt, row, slot), note, queued=True)
         return
     code = _try_remote(attempt, untried, note) if untried else errno.ECONNREFUSED
     if code == 0:
@@ -398,12 +396,12 @@ def _connect_locally(
         tcp.connect(attempt, deliver, note)
 
 
-def _by_carrier(carrier: _socket.socket, server_fd: int, note: Note) -> None:
+def _by_carrier(attempt: Attempt, row: Service, carrier: _socket.socket, server_fd: int, note: Note) -> None:
     """Send the server's socket over a carrier, which already has a place in the listener's queue."""
     try:
         handoff.send(carrier, server_fd, note)
-    except OSError:
-        pass  # the listener has just closed, so the client sees the connection end immediately
+    except OSError:  # the listener has just closed
+        full_queue.put(attempt.worker, row, server_fd, note, attempt.program)
 
 
 def _connect_to_resolver(attempt: Attempt, destination: bytes, port: int) -> None:

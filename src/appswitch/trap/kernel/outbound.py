@@ -113,7 +113,7 @@ class _FallbackConnect(DetachedConnect):
                 self.end.local = reach.source, self.end.local[1]
             remote.dial(self, reach, port, remote_rows, self._started_at, FALLBACK)
         elif full:
-            full_queue.put(worker, full[0], self._near.fileno(), self._note)
+            full_queue.put(worker, full[0], self._near.fileno(), self._note, self.program)
             self._delivered(reach, full[0])
         else:
             worker.counters.add("refused")

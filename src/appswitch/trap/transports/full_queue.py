@@ -27,6 +27,7 @@ from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import tcp, unix
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports.local_failover import CLOSED, replacement
 from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
@@ -57,7 +58,7 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
                 on_failure.pop_all()
                 return
     if nonblocking or not attempt.program.generator.valid(attempt.call):
-        tcp.connect(attempt, lambda fd, note: _deliver_later(worker, row, os.dup(fd), note), note)
+        tcp.connect(attempt, lambda fd, note: _deliver_later(worker, row, os.dup(fd), note, attempt.program), note)
     else:
         parked = worker.pending.park(attempt.program, attempt.call)
         worker.pending.time_out(
@@ -116,8 +117,13 @@ class QueuedConnect:
             except BlockingIOError:
                 self._wait_for_space()
                 return
-            except OSError:
-                self._finish(errno.ECONNREFUSED)  # poll() reports an error and a hang-up
+            except OSError as error:
+                program = self.worker.programs.get(self.end.program) if isinstance(error, CLOSED) else None
+                if program is not None and (row := replacement(self.worker, program, self.row, self.note)):
+                    self.row = row
+                    self._retry()
+                else:
+                    self._finish(errno.ECONNREFUSED)  # poll() reports an error and a hang-up
                 return
             with suppress(BlockingIOError):
                 while self.theirs.recv(1 << 16, socket.MSG_DONTWAIT):  # discard the filler of `_connecting_pair`
@@ -139,27 +145,34 @@ class QueuedConnect:
                 self.end.in_progress = False
 
 
-def put(worker: Worker, row: Service, fd: int, note: Note) -> None:
-    """Put the server's socket into a listener's queue, now or when there is space. The caller keeps `fd`."""
+def put(worker: Worker, row: Service, fd: int, note: Note, client: TrappedProgram | None = None) -> None:
+    """Put the server's socket into a listener's queue, now or when there is space. The caller keeps `fd`.
+
+    If the listener closes first, the connection of a `client` goes to another instance.
+    """
     try:
         handoff.send(handoff.open_carrier(row.listener), fd, note)
     except BlockingIOError:
-        _deliver_later(worker, row, os.dup(fd), note)
+        _deliver_later(worker, row, os.dup(fd), note, client)
+    except CLOSED:
+        if client is not None and (other := replacement(worker, client, row, note)):
+            put(worker, other, fd, note, client)
     except OSError:
         pass  # the listener has just closed, so the client sees the connection end immediately
 
 
-def _deliver_later(worker: Worker, row: Service, fd: int, note: Note) -> None:
+def _deliver_later(worker: Worker, row: Service, fd: int, note: Note, client: TrappedProgram | None) -> None:
     """Take ownership of the server's socket, and put it into the listener's queue when there is space."""
 
     def retry() -> None:
         try:
             carrier = None if _has_given_up(fd) else handoff.open_carrier(row.listener)
         except BlockingIOError:
-            _deliver_later(worker, row, fd, note)
+            _deliver_later(worker, row, fd, note, client)
             return
-        except OSError:
-            carrier = None  # the listener has closed, so the client sees a reset or an end of file
+        except OSError:  # the listener has closed; without another, the client sees a reset or an end of file
+            carrier = None
+            put(worker, row, fd, note, client)
         try:
             if carrier is None:
                 return

@@ -5,11 +5,16 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Generic, NamedTuple, TypeVar
 
+from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.model.states import STALLED
+from appswitch.peer.handoff import Note
+from appswitch.trap.program import TrappedProgram
 from appswitch.trap.worker import Worker
 
 T = TypeVar("T")
+#: What connecting to the Unix socket of a closed listener raises.
+CLOSED = (ConnectionRefusedError, FileNotFoundError)
 
 
 class OfferResult(NamedTuple, Generic[T]):
@@ -45,3 +50,15 @@ def offer(
             worker.listeners.refused(row)
             worker.counters.add("passed_over")
     return OfferResult(None, full)
+
+
+def replacement(worker: Worker, client: TrappedProgram, closed: Service, note: Note) -> Service | None:
+    """Route a connect anew whose listener has closed before it was queued, as a retransmitted SYN would be.
+
+    The client already has its socket, so only an instance of this host that takes the same kind of socket will do.
+    """
+    worker.listeners.refused(closed)
+    reach = worker.decide(client, note.server, note.server_port)
+    rows = worker.balancer.order(reach, client) if isinstance(reach, Reach) else ()
+    others = (row for row in rows if not row.remote and row.instance != closed.instance)
+    return next((row for row in others if (row.transport, row.dual) == (closed.transport, closed.dual)), None)

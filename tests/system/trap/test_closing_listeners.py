@@ -1,0 +1,58 @@
+"""Cases of a closing listener that no program can bring about on demand."""
+
+import socket
+from dataclasses import replace
+from types import SimpleNamespace
+
+import pytest
+
+from appswitch.model.address import ANY4, LOOPBACK4, pack
+from appswitch.model.routing.results import Reach
+from appswitch.model.service import Service
+from appswitch.peer import handoff
+from appswitch.table.ends import REMOTE, UNIX
+from appswitch.trap.calls import connect
+from appswitch.trap.inbound import lingering, successors
+
+WEB = pack("100.64.1.2")
+OLD = Service(WEB, 80, 1, 1, "web", (), ANY4, False, "old", ("", 0), "round-robin", "auto", 1.0, 0, 1)
+NEW = replace(OLD, instance=2, program=2, listener="new")
+
+
+def test_a_listener_closes_while_a_connect_holds_a_place_in_its_queue(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    worker = SimpleNamespace(
+        listeners=SimpleNamespace(refused=lambda row: None),
+        decide=lambda *_: Reach([OLD, replace(NEW, transport="tcp", listener="other"), NEW], WEB, WEB, None, []),
+        balancer=SimpleNamespace(order=lambda reach, _: reach.instances),
+    )
+    with socket.socket(socket.AF_UNIX) as old, socket.socket(socket.AF_UNIX) as new, socket.socket() as end:
+        for sock, row in ((old, OLD), (new, NEW)):
+            sock.bind(row.listener)
+            sock.listen()
+        carrier = handoff.open_carrier(OLD.listener)
+        old.close()
+        attempt, note = SimpleNamespace(worker=worker, program=object()), handoff.Note(UNIX, WEB, 1, WEB, 80)
+        connect._by_carrier(attempt, OLD, carrier, end.fileno(), note)
+        carrier.close()
+        assert handoff.poll_now(new.fileno())
+
+
+@pytest.mark.parametrize("private", [False, True])
+def test_a_private_loopback_gets_no_connection_of_another_program(private):
+    sandboxes = SimpleNamespace(under=lambda _: [SimpleNamespace(private=private)], owns=lambda box, row: row is NEW)
+    worker, closed = SimpleNamespace(table=SimpleNamespace(sandboxes=sandboxes)), SimpleNamespace(row=OLD, program=1)
+    assert successors._is_reachable(worker, closed, NEW, handoff.Note(REMOTE, LOOPBACK4, 1, LOOPBACK4, 80)) != private
+
+
+def test_ports_linger_in_limited_numbers_and_for_a_limited_time(monkeypatch):
+    monkeypatch.setattr(lingering, "Timer", lambda *_: SimpleNamespace(start=lambda _: None))
+    table, closed = SimpleNamespace(lookup=lambda *_: ([NEW], True), version=lambda: 1), []
+    ports = lingering.LingeringPorts(table, None)
+    for number in range(lingering.MAX_PORTS + 1):
+        ports.add(OLD, number, lambda number=number: closed.append(number))
+    ports.close_unneeded()
+    assert closed == [0]
+    monkeypatch.setattr(lingering, "time", SimpleNamespace(monotonic=lambda: float("inf")))
+    ports.close_unneeded()
+    assert closed == list(range(lingering.MAX_PORTS + 1))
