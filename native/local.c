@@ -243,7 +243,7 @@ bool connect_local(struct attempt *attempt)
     /* These options complicate a TCP handshake, and any connection may fall back to TCP. */
     if (listener ? contains(GET(listener, options), SUPPORT(RECEIVE_BUFFER)) : has_window(attempt->row))
         return false;
-    if (attempt->touched && has_set_any(attempt, SUPPORT(DELAYING)))
+    if (attempt->touched && has_set_any(attempt, SUPPORT(SPECIAL_OPTIONS)))
         return false;
     if (is_to_itself(attempt) && !has_plain_own_port(attempt))
         return false;

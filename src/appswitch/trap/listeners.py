@@ -304,7 +304,7 @@ class Listeners:
             self.real_ports.retire(listener)
             if listener.native >= 0:
                 with suppress(OSError):  # it must not take connections for the program's other listeners
-                    view(listener.native).shutdown(socket.SHUT_RD)
+                    view(listener.native).shutdown(socket.SHUT_RDWR)
             listener_options.withdraw_window(listener.cookie)
             with suppress(FileNotFoundError):
                 os.unlink(listener.row.listener)

@@ -105,8 +105,8 @@ class TrappedProgram:
             sock = socket(fileno=fd)
             sock.setblocking(False)
             self.acceptors[int(sock.family), "." in sock.getsockname()[0]] = sock
-        #: Further acceptors by the same keys, which are created on demand (`transports.acceptors`).
-        self.spare_acceptors: dict[tuple[int, bool], socket] = {}
+        #: Further acceptors by address family, which are created on demand (`transports.acceptors`).
+        self.spare_acceptors: dict[int, socket] = {}
         self._namespace = namespace_of(next(iter(self.acceptors.values())))
         nested_namespaces[self._namespace] = False
         #: The options set on unconnected sockets, by cookie. connect() copies them to the replacement socket.

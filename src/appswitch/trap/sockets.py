@@ -28,7 +28,7 @@ SUPPORTED_BY_UNIX = {(SOL_SOCKET, name) for name in (SO_REUSEADDR, SO_OOBINLINE,
 #: getsockopt() returns twice the value that was set (socket(7)).
 _DOUBLED = {(SOL_SOCKET, sockopt.SO_SNDBUF), (SOL_SOCKET, sockopt.SO_RCVBUF)}
 #: These name a device in the program's namespace, but the replacement may belong to the host's.
-_DEVICE_OPTIONS = {(SOL_SOCKET, sockopt.SO_BINDTODEVICE), (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX)}
+DEVICE_OPTIONS = {(SOL_SOCKET, sockopt.SO_BINDTODEVICE), (SOL_SOCKET, sockopt.SO_BINDTOIFINDEX)}
 #: TCP_FASTOPEN_CONNECT (30) would delay the SYN until the program sends. IPV6_V6ONLY would exclude IPv4 hosts.
 _NOT_COPIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
 
@@ -36,7 +36,7 @@ _NOT_COPIED = {(IPPROTO_TCP, 30), (IPPROTO_IPV6, IPV6_V6ONLY)}
 def apply_options(sock: _socket.socket, options: Options) -> None:
     """Apply option values that were read from another socket. Options that the socket rejects are skipped."""
     for (level, name), value in options.items():
-        if (level, name) in _DEVICE_OPTIONS:
+        if (level, name) in DEVICE_OPTIONS:
             continue
         if (level, name) in _DOUBLED:
             value = (int.from_bytes(value[:4], "little") // 2).to_bytes(4, "little")

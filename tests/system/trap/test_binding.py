@@ -68,6 +68,18 @@ def test_one_port_connects_to_several_programs(actor: Start, options: tuple[str,
         assert client(f"dial(({source!r}, 20), ({host!r}, 80))[1]") is None
 
 
+@pytest.mark.parametrize("options", [UNIX, TCP])
+def test_a_client_that_is_bound_to_its_interface_reaches_other_programs(actor: Start, options: tuple[str, ...]) -> None:
+    server, sibling, client = actor(ip=SERVER), actor(ip=CLIENT), actor(ip=CLIENT, options=options)
+    server("listener = listen(80)")
+    client(f"sock = socket(); sock.setsockopt(SOL_SOCKET, SO_BINDTODEVICE, b'as0'); sock.connect(({SERVER!r}, 80))")
+    assert server("take(listener)[1][0]") == CLIENT
+    sibling("listener = listen(80, '::')")
+    client("here = 0, if_nametoindex('as0'); sock = socket(AF_INET6); sock.bind(('fe80::1', 0, *here))")
+    client("sock.connect(('fe80::1', 80, *here)); sock.sendall(b'x')")
+    assert sibling("(taken := take(listener))[0].recv(1).decode(), taken[1][3] == if_nametoindex('as0')") == ["x", True]
+
+
 @pytest.mark.parametrize("options", [DEFAULT, UNIX])
 def test_ports_can_be_bound_again_without_so_reuseaddr(actor: Start, options: tuple[str, ...]) -> None:
     program = actor(options=options)

@@ -26,14 +26,15 @@ from socket import (
 )
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
-from appswitch.linux import other_namespace
-from appswitch.linux.sockopt import IP_MINTTL, SO_BUF_LOCK
+from appswitch.linux import other_namespace, sockaddr
+from appswitch.linux.sockopt import IP_MINTTL, SO_BINDTOIFINDEX, SO_BUF_LOCK
 from appswitch.linux.view import View
-from appswitch.model.address import is_loopback, is_v4, pack
+from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram
-from appswitch.trap.sockets import name_of
+from appswitch.trap.link_local import interface_of
+from appswitch.trap.program import Borrowed, Failure
+from appswitch.trap.sockets import DEVICE_OPTIONS, name_of
 from appswitch.trap.transports.attempt import Attempt, loopback_address
 
 #: The result of the caller's connect(), which is 0 or EINPROGRESS, and the accepted socket.
@@ -42,9 +43,12 @@ Connection = tuple[int, socket.socket]
 #: Seconds to wait for a handshake on loopback.
 HANDSHAKE_TIMEOUT = 0.05
 #: With these options the client may delay the last step of the handshake by 200 ms (tcp(7)).
-DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
+_DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
+#: The client's options that need extra steps, for which the worker's C fast path leaves a connect to Python.
+SPECIAL_OPTIONS = _DELAYING | DEVICE_OPTIONS
 #: This IP_MINTTL has no effect. It marks the sockets that were accepted at another port than ACCEPTOR_PORT.
 _MARK = 1
+_LOOPBACK_INDEX = 1
 
 
 @functools.cache
@@ -63,18 +67,18 @@ def connect(attempt: Attempt, note: Note) -> Connection:
     key, address = acceptor_for(attempt.family, is_v4(note.server), attempt.dual)
     if (acceptor := attempt.program.acceptors.get(key)) is None:
         raise Failure(errno.EADDRNOTAVAIL)
+    interface = interface_of(attempt.program, attempt.sock)
+    if is_link_local6(attempt.bound_address):  # it can reach only its own link
+        return _connect_to_spare(attempt, acceptor, attempt.bound_address, interface)
+    if interface > _LOOPBACK_INDEX:  # the acceptor is not behind that interface
+        attempt.sock.setsockopt(SOL_SOCKET, SO_BINDTOIFINDEX, 0)
     try:
         return _connect_to(attempt, acceptor, address)
     except Failure as failure:
         if failure.errno != errno.EADDRNOTAVAIL:
             raise
     # The caller's port already has a connection to the acceptor, though that leads to another server.
-    spare = _spare(attempt.program, key)
-    spare.listen(1)
-    try:
-        return _connect_to(attempt, spare, address[:2] + name_of(spare)[1].to_bytes(2, "big") + address[4:])
-    finally:
-        spare.shutdown(socket.SHUT_RD)
+    return _connect_to_spare(attempt, acceptor, name_of(acceptor)[0])
 
 
 def is_acceptor_connection(sock: View) -> bool:
@@ -99,20 +103,20 @@ def _connect_to(attempt: Attempt, acceptor: socket.socket, address: bytes) -> Co
     return code, theirs
 
 
-def _spare(program: TrappedProgram, key: tuple[int, bool]) -> socket.socket:
-    """Return a socket at the address of this acceptor, which gets a new ephemeral port each time that it listens."""
-    if (spare := program.spare_acceptors.get(key)) is None:
-        acceptor = program.acceptors[key]
-        with contextlib.ExitStack() as on_failure:
-            spare = on_failure.enter_context(other_namespace.socket_beside(acceptor.fileno(), acceptor.family))
-            spare.setblocking(False)
-            spare.setsockopt(IPPROTO_IP, IP_MINTTL, _MARK)
-            if spare.family == AF_INET6:
-                spare.setsockopt(IPPROTO_IPV6, IPV6_V6ONLY, 0)
-            spare.bind((acceptor.getsockname()[0], 0))
-            on_failure.pop_all()
-        program.spare_acceptors[key] = spare
-    return spare
+def _connect_to_spare(attempt: Attempt, acceptor: socket.socket, host: bytes, scope: int = 0) -> Connection:
+    """Connect to a new port at the address `host`, where a spare socket of the acceptor's family listens briefly."""
+    spares = attempt.program.spare_acceptors
+    if (spare := spares.get(acceptor.family)) is None:
+        spare = spares[acceptor.family] = other_namespace.socket_beside(acceptor.fileno(), acceptor.family)
+        spare.setblocking(False)
+        spare.setsockopt(IPPROTO_IP, IP_MINTTL, _MARK)
+        if spare.family == AF_INET6:
+            spare.setsockopt(IPPROTO_IPV6, IPV6_V6ONLY, 0)
+    spare.listen(1)
+    try:
+        return _connect_to(attempt, spare, sockaddr.encode(attempt.family, host, name_of(spare)[1], scope))
+    finally:
+        spare.shutdown(socket.SHUT_RDWR)  # this also releases the port
 
 
 @contextlib.contextmanager
@@ -145,7 +149,7 @@ def accept_peer(attempt: Attempt, listeners: Sequence[View]) -> socket.socket | 
 
     Returns None if it does not arrive.
     """
-    if not DELAYING.isdisjoint(attempt.program.touched.get(attempt.cookie, ())):
+    if not _DELAYING.isdisjoint(attempt.program.touched.get(attempt.cookie, ())):
         _acknowledge(attempt.sock)
     client, deadline = name_of(attempt.sock), time.monotonic() + HANDSHAKE_TIMEOUT
     by_fd, poll = {listener.fileno(): listener for listener in listeners}, select.poll()

@@ -46,7 +46,7 @@ def is_possible(attempt: Attempt, service_transport: str, *, waits: bool = False
     if not attempt.is_native:
         attempt.find_registrations()
         return True  # its own TCP socket was already replaced
-    if attempt.scope:
+    if attempt.scope and attempt.is_to_itself:
         return False  # only a TCP socket remembers the interface of a link-local address
     program, call = attempt.program, attempt.call
     is_safe = (
