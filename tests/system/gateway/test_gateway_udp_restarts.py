@@ -178,31 +178,59 @@ def test_a_streams_port_stays_open_and_a_new_conversation_gets_its_port_back(edg
     young.check_source()
 
 
-def test_only_earlier_peers_that_policy_allows_get_in(edge, program, outside):
-    direct, inner, media = program(edge.g1, "viewer"), program(edge.a, "guest"), program(edge.a, "secret")
-    server, vip = InProgram(media, 5004), inner("gethostbyname('secret')")
-    edge.g1.wait_service("secret", 5004)
-    allowed, closed = (from_outside(label, direct, outside) for label in ("allowed", "closed"))
-    denied = [from_outside("denied", actor, outside, OUTSIDE6, connected=True) for actor in (direct, inner)]
-    denied.append(Stream("denied", InProgram(direct), server, (vip, 5004), connected=True))
-    direct(f"{closed.client.name}.close()")
-    rules = rule("deny", server=f"outside = true, ip = '{OUTSIDE6}'") + rule("deny", server="name = 'secret'")
-    apply(edge.g1, rules)
-    for stream in denied:
-        stream.check("open conversations outlast a new policy")
-    restart(edge.g1, "relay")
-    restart(edge.a, "relay")
-    allowed.check("first")
-    outside(BALANCER).sendto(b"stranger", allowed.subscriber)
-    for stream in denied:
-        stream.server.sendto(b"denied", stream.subscriber)
-    allowed.server.sendto(b"last", allowed.subscriber)
+def arrivals_until_marker(stream):
+    """Return the texts that the client gets before a datagram that its server sends now."""
+    stream.server.sendto(b"marker", stream.subscriber)
     seen = []
-    wait_until(lambda: seen.extend(text for text, *_ in allowed.client.read()) or "last" in seen, edge.g1.describe)
-    assert "stranger" not in seen
-    from_outside("later", inner, outside)
-    for stream in denied:  # an error would be raised, too
-        assert "denied" not in [text for text, *_ in stream.client.read()]
+    wait_until(lambda: seen.extend(text for text, *_ in stream.client.read()) or "marker" in seen, lambda: stream.label)
+    return seen
+
+
+@pytest.mark.parametrize(
+    ("host", "role", "ways", "port"),
+    [
+        ("g1", "relay", ("direct", "remote"), 5010),
+        ("g1", "gateway", ("gateway", "published"), 5020),
+        ("a", "relay", ("gateway", "remote", "published"), 5030),
+    ],
+)
+def test_a_new_process_applies_the_current_policy(edge, program, outside, host, role, ways, port):
+    direct, inner = program(edge.g1), program(edge.a)
+
+    def streams(name, port, address):
+        server = InProgram(program(edge.a, name, options=[f"--expose={port}:{port}/udp", "--at=gateways"]), port)
+        edge.g1.wait_service(name, port)
+        vip = inner(f"gethostbyname({name!r})")
+        return {
+            "direct": from_outside("direct", direct, outside, address, connected=True),
+            "gateway": from_outside("gateway", inner, outside, address, connected=True),
+            "remote": Stream("remote", InProgram(direct), server, (vip, port), connected=True),
+            "published": Stream("published", outside(OUTSIDE4), server, ("10.78.0.1", port), connected=True),
+        }
+
+    allowed, denied = streams(f"open{port}", port, OUTSIDE4), streams(f"secret{port}", port + 1, OUTSIDE6)
+    rules = rule("deny", server=f"outside = true, ip = '{OUTSIDE6}'") + rule("deny", server=f"name = 'secret{port}'")
+    apply(edge.g1, rules)
+    try:
+        for way in ways:
+            denied[way].check("open conversations outlast a new policy")
+        restart(getattr(edge, host), role)
+        for way in ways:
+            allowed[way].check("restarted")
+            denied[way].server.sendto(b"denied", denied[way].subscriber)
+            arrivals_until_marker(allowed[way])
+            assert "denied" not in [text for text, *_ in denied[way].client.read()], way  # nor is an error raised
+    finally:
+        apply(edge.g1, 'default = "group"')
+
+
+def test_only_earlier_peers_of_open_sockets_get_in(edge, program, outside):
+    direct = program(edge.g1)
+    stream, closed = (from_outside(label, direct, outside) for label in ("open", "closed"))
+    direct(f"{closed.client.name}.close()")
+    restart(edge.g1, "relay")
+    outside(BALANCER).sendto(b"stranger", stream.subscriber)
+    assert "stranger" not in arrivals_until_marker(stream)
 
     def is_refused():
         try:

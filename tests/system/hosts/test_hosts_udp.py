@@ -17,6 +17,7 @@ from appswitch.model.service import UDP, Service
 from appswitch.table.store import Table
 from support.hosts import Host, Hosts
 from support.program import DEADLINE, wait_until
+from system.health.pools import restart
 from system.service.acting import Actor
 
 Start = Callable[..., Actor]
@@ -266,6 +267,7 @@ def test_datagrams_from_outside_the_cluster_are_dropped_and_counted(pair: Hosts,
         good = made(1)
         sock.sendto(good, row.real)
         assert server("[s.recvfrom(100)[0].decode()]") == ["payload"]
+        restart(there, "relay")  # the next one has the same epoch, so it must know what was received
         flipped = bytearray(made(2))
         flipped[-1] ^= 1
         tries = {
