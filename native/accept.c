@@ -141,7 +141,8 @@ bool handle_accept(struct call *call)
 {
     int flags = flags_of(call), sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object listener = lookup(core.listeners_by_cookie, cookie_of(sock));
-    if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC))
+    if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC) ||
+        GET_INT(listener, program) != GET_INT(call->program, number))
         return false;
     Object thread = caller_thread(call), call_site = lookup(GET(listener, accepted_by), thread);
     if (!call_site || as_unsigned(call_site) != call->raw.data.instruction_pointer)

@@ -39,7 +39,7 @@
         X(slot) X(to) X(binding) \
     CLASS(Listeners) X(_by_cookie) X(_sweeping) X(accepting) X(sweep_soon) \
     CLASS(Listener) X(accepted_by) X(accepts) X(admitted) X(armed) X(cookie) X(family) X(handle) X(held) \
-        X(inherited) X(native) X(number) X(options) X(real_port_fd) X(row) X(waiting) X(windows) \
+        X(inherited) X(native) X(number) X(options) X(program) X(real_port_fd) X(row) X(waiting) X(windows) \
     CLASS(BlockedAccepts) X(_process_fds) X(by_handle) X(forget_waiter) X(has_waiters) \
     CLASS(AcceptedSockets) X(add) \
     CLASS(PendingCalls) X(_free) X(_reserved_slots) X(_slots) X(by_thread) \

@@ -102,6 +102,12 @@ class Attached(Message, op="attached"):
     number: int
 
 
+class ClaimListeners(Message, op="claim_listeners"):
+    """This program uses another program's listener, or may have one, and should get its row."""
+
+    number: int
+
+
 class Tagged(Message, op="tagged"):
     """Acknowledges the `SetTags` with this `request` ID."""
 
@@ -152,6 +158,25 @@ class OpenPorts(Message, op="open_ports"):
     number: int
     places: list[PublishedSocket]
     ports: list[Fd]  # one listening socket for each of `places`
+
+
+class ReleaseListener(Message, op="release_listener"):
+    """Tells a worker that the listener with this SO_COOKIE now belongs to another program, and must stay open."""
+
+    cookie: int
+
+
+class AdoptListener(Message, op="adopt_listener"):
+    """Tells a worker that this listener now belongs to its program. Its descriptors have preceded this, in `Keep`."""
+
+    number: int
+    cookie: int
+
+
+class DetachProgram(Message, op="detach_program"):
+    """Tells a worker that a program has exited, and that its remaining listeners have no successor."""
+
+    number: int
 
 
 class AttachDevice(Message, op="attach_device"):

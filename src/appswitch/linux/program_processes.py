@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections import defaultdict
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -66,6 +66,15 @@ def socket_owners(inodes: Iterable[int]) -> dict[int, list[int]]:
                 for inode in pids.keys() & procfs.sockets(pid).values():
                     pids[inode].append(pid)
     return pids
+
+
+def sockets_in(namespaces: Collection[int]) -> Iterator[tuple[int, int, int, int]]:
+    """Yield the namespace, pid, descriptor number and inode of each socket of the processes in these namespaces."""
+    host_namespace = procfs.network_namespace(os.getpid())
+    for pid in procfs.processes() if namespaces else ():
+        if (namespace := namespace_of(pid, host_namespace)) in namespaces:
+            with suppress(OSError):  # it has exited, or cannot be inspected
+                yield from ((namespace, pid, number, inode) for number, inode in procfs.sockets(pid).items())
 
 
 def terminate(process: ProcessInfo, uid: int, signal_number: int = signal.SIGTERM) -> bool:

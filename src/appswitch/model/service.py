@@ -23,7 +23,7 @@ def instance_number(program: int, serial: int = 0) -> int:
 
 
 def program_of(instance: int) -> int:
-    """Return the number of the instance's program on its own host."""
+    """Return the number of the program that created the instance. A TCP listener may have passed to another since."""
     return instance >> _SERIAL_BITS
 
 

@@ -11,6 +11,7 @@ The keeper process holds a copy of all items, for the next supervisor. The keys 
     program/NUMBER               a program's entry, with its descriptors
     worker/INDEX/KEY             {"number": of the program}: descriptors that a worker stores for its successor
     relay/KEY                    a socket of the relay
+    orphan/COOKIE                {"keys"}: the descriptors of a listener that has outlived its program
     gateway/port/KEY             a socket of the gateway
     gateway/queue                the socket pair over which workers pass connections to the gateway
     gateway/former/PID           the pidfd of an earlier gateway, which still carries connections

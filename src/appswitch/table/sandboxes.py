@@ -13,7 +13,7 @@ from appswitch.model.containers import engine_tags, sandbox
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity
-from appswitch.model.service import Service, program_of
+from appswitch.model.service import Service
 from appswitch.table.codec import host_id, pack, unpack
 from appswitch.table.records import Records
 from appswitch.table.storage import TableStorage, with_prefix
@@ -67,7 +67,7 @@ class SandboxTable:
         """Return whether `row` belongs to a program in the sandbox. Execs into another host's sandbox are not known."""
         if row.host != box.host:
             return False
-        if program_of(row.instance) in box.programs:
+        if row.program in box.programs:
             return True
         return not row.remote and (self._program(row.program) or {}).get("sandbox") == box.id
 

@@ -180,17 +180,25 @@ class Table:
         if sum(stat["branch_pages"] + stat["leaf_pages"] + stat["overflow_pages"] for stat in stats) >= self._max_pages:
             raise OSError(errno.ENOSPC, "it is full")
 
-    def put_service(self, row: Service) -> None:
-        """Write a local row, with its current health or drain state. Raises OSError if the table is full."""
+    def put_service(self, row: Service, *, takes_over: bool = False) -> None:
+        """Write a local row, with its current health or drain state. Raises OSError if the table is full.
+
+        Only with `takes_over` does it replace another program's, so a late write cannot take a row from its successor.
+        """
         self._check_capacity()
         key = service_key(row)
         with self._storage.transaction() as txn:
             row = self.marks.applied(row, txn)
-            before = txn.replace(key, codec.encode_service(row), db=self._services)
+            before = txn.get(key, db=self._services)
+            if (previous := read_service(before) if before else None) and previous.program != row.program:
+                if not takes_over:
+                    return
+                txn.delete(_ID.pack(previous.program) + key, db=self._own)
+            txn.put(key, codec.encode_service(row), db=self._services)
             txn.put(_ID.pack(row.program) + key, b"", db=self._own)
             self._generations.changed(row.vip, txn)
         self._notify_router([key])
-        events.add(self.directory, event.of_service(before and read_service(before), row))
+        events.add(self.directory, event.of_service(previous, row))
 
     def delete_services(self, rows: list[Service]) -> int:
         """Delete those of `rows` that are this host's. Return how many of them still existed."""

@@ -113,8 +113,8 @@ def recover(listener: Listener) -> None:
     else:
         options = _changed_options(view(listener.native), listener.family)
         listener.inherited = take_inherited(view(listener.native), options)
-    listener.options = options
-    publish_window(listener.cookie, options)
+    listener.options = options | listener.options  # a successor may have set some before the listener became its own
+    publish_window(listener.cookie, listener.options)
 
 
 def _changed_options(native: View, family: int) -> Options:

@@ -13,6 +13,7 @@ import errno
 import itertools
 import logging
 import os
+import re
 import socket
 import time
 from collections import Counter
@@ -22,21 +23,23 @@ from dataclasses import replace
 from itertools import islice
 from typing import Final
 
+from appswitch.channel import messages
 from appswitch.linux import sock_diag
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.view import View, view
 from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
-from appswitch.model.service import TCP, Service, instance_number
+from appswitch.model.service import TCP, Service, instance_number, program_of
 from appswitch.model.states import DOWN, UP
+from appswitch.model.takeover import may_take_over
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
-from appswitch.trap import listener_options
+from appswitch.trap import listener_options, orphans
 from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
-from appswitch.trap.program import Failure, TrappedProgram, cookie_of
+from appswitch.trap.program import Failure, TrappedProgram, cookie_of, remember
 from appswitch.trap.reserved_ports import ReservedPorts, cookie_in, key_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -54,6 +57,15 @@ _MIN_SWEEP_INTERVAL = 0.1
 DROP_BATCH = 16
 #: Seconds between log lines about one user exceeding the limit.
 _LOG_INTERVAL = 60.0
+_PATH = re.compile("l/[0-9a-f]{7,}")
+
+
+def is_replacement(sock: View) -> bool:
+    """Return whether a socket is a Unix listener that stands for a TCP listener. No program's own path looks alike."""
+    if sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) != socket.AF_UNIX:
+        return False
+    name = sock.getsockname()
+    return isinstance(name, str) and _PATH.fullmatch(name) is not None
 
 
 class Listeners:
@@ -72,7 +84,6 @@ class Listeners:
         diag: socket.socket,
         hosts: Hosts,
         *,
-        is_only_worker: bool,
         per_user: int,
         on_readable: Callable[[Listener], object],
         new_acceptor: Callable[[Listener], Acceptor],
@@ -86,7 +97,7 @@ class Listeners:
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
-        self.is_only_worker = is_only_worker
+        self._supervisor = supervisor
         self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store)
         self.changed = changed
         #: Called in each sweep, which is shortly after calls that may have made connections.
@@ -96,7 +107,7 @@ class Listeners:
         self._diag = diag
         self._hosts = hosts
         self._by_cookie: Final[dict[int, Listener]] = {}
-        #: Guests are listeners of other workers' programs that were passed to our programs.
+        #: Guests are listeners that our programs have, but that belong to other workers' programs or to none.
         self._guests: dict[int, Listener] = {}
         #: The listeners by the cookie of the native socket or shut-down listener that they replaced: dups may remain.
         self._natives: dict[int, Listener] = {}
@@ -114,10 +125,8 @@ class Listeners:
     def of(self, cookie: int, sock: View) -> Listener | None:
         """Return the listener for this socket, even if another worker's program passed it on."""
         listener = self._by_cookie.get(cookie)
-        if listener is None and not self.is_only_worker:
-            listener = self._guests.get(cookie)
-            if listener is None and sock.getsockopt(socket.SOL_SOCKET, socket.SO_DOMAIN) == socket.AF_UNIX:
-                return self._add_guest(cookie, sock)
+        if listener is None and (listener := self._guests.get(cookie)) is None and is_replacement(sock):
+            return self._add_guest(cookie)
         return listener
 
     def known(self, cookie: int) -> Listener | None:
@@ -134,15 +143,36 @@ class Listeners:
         yield from self._by_cookie.values()
         yield from self._guests.values()
 
-    def _add_guest(self, cookie: int, sock: View) -> Listener | None:
-        """Register a socket as a guest if the table has it as another worker's listener."""
-        name = sock.getsockname()
-        if isinstance(name, str) and name.startswith("l/"):  # no path of the program's own looks like this (listen.py)
-            for row in self._table.services(proto=TCP):
-                if row.cookie == cookie:
-                    listener = self._guests[cookie] = self._from_row(row)
-                    return listener
-        return None
+    def _add_guest(self, cookie: int) -> Listener | None:
+        """Register a socket as a guest if it is another worker's listener, or has outlived its program."""
+        # The supervisor may be moving the row out of the table or back into it.
+        if (row := self.row_of(cookie) or orphans.read(".", cookie) or self.row_of(cookie)) is None:
+            return None
+        listener = self._guests[cookie] = self._from_row(row)
+        return listener
+
+    def row_of(self, cookie: int) -> Service | None:
+        """Return the row of any worker's listener."""
+        return next((row for row in self._table.services(proto=TCP) if row.cookie == cookie), None)
+
+    def check_foreign(self, program: TrappedProgram, listener: Listener) -> None:
+        """Raise Failure(EPERM) unless the program may accept on this listener of another. If it may, it claims it."""
+        allowed = may_take_over(program.identity, listener.row)
+        if listener.cookie not in program.foreign_listeners:
+            remember(program.foreign_listeners, listener.cookie)
+            if allowed:
+                self.claim(program)
+            else:
+                log.warning(
+                    "%s (program %d) may not accept on port %d of program %d: its name, address or user differs",
+                    program.identity.label, program.number, listener.row.port, listener.program,
+                )  # fmt: skip
+        if not allowed:
+            raise Failure(errno.EPERM)
+
+    def claim(self, program: TrappedProgram) -> None:
+        """Ask the supervisor to give the program the rows of the listeners that older programs have passed to it."""
+        self._supervisor.send(messages.ClaimListeners(program.number))
 
     def _from_row(self, row: Service, native: int = -1) -> Listener:
         family = socket.AF_INET if row.bound.startswith(MAPPED) else socket.AF_INET6
@@ -193,15 +223,23 @@ class Listeners:
         listener.replaced_cookie = old_cookie
         self._natives[old_cookie] = listener
 
-    def recover(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
-        """Rebuild a program's listeners from the table after the previous worker died.
+    def recover(self, program: TrappedProgram, stored: dict[str, list[int]], passed: int = 0) -> None:
+        """Rebuild a program's listeners from the table after its worker died, or only the one that was `passed` to it.
 
         `stored` has the descriptors that the supervisor held. This worker now owns them.
         """
         live = self.live()
         for row in self._table.services(program.number, TCP):
+            is_own = program_of(row.instance) == program.number or key_of(row.cookie) in stored
+            if not (row.cookie == passed if passed else is_own):
+                continue  # the supervisor's message about it is still to come
+            if (previous := self._by_cookie.get(row.cookie)) is not None:
+                if previous.program == program.number:
+                    continue
+                self._closed.pop(row.cookie, None)
+                self.drop(previous)  # its program has exited, and it has a new row
             fds = stored.pop(key_of(row.cookie), [])
-            listener = self._from_row(row, fds[0] if fds else -1)
+            listener = self._own(row, fds[0] if fds else -1)
             listener.host_ports = program.options.host_ports(row.port)
             self.real_ports.inherit(listener, fds[1:])
             self._register(listener)
@@ -209,10 +247,15 @@ class Listeners:
                 self.drop(listener)
             else:
                 self._recover_options(listener)
+                self.reserved_ports.move_into(program, listener)
                 self.real_ports.resume(listener)
         self._recover_shut_down(stored, live)
         # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
         for key, (native_fd, *others) in stored.items():
+            if self.row_of(cookie_in(key)) is not None:  # or it has just passed to another program
+                for fd in (native_fd, *others):
+                    os.close(fd)
+                continue
             with socket.socket(fileno=native_fd) as native:
                 self.reserved_ports.forget(key, program.number, native.getsockname()[1])
             listener_options.forget(cookie_in(key))
@@ -240,6 +283,18 @@ class Listeners:
                 self._register(listener)
                 self._recover_options(listener)
                 listener_options.withdraw_window(cookie)
+    def _own(self, row: Service, native: int) -> Listener:
+        """Return the record for a row that this worker takes over. A guest's is reused, because calls wait on it."""
+        if (listener := self._guests.pop(row.cookie, None)) is None:
+            return self._from_row(row, native)
+        if listener.row.state == DOWN:
+            self.real_ports.lingering.close_at(listener.row.real[1])
+        listener.row, listener.program, listener.name = replace(row, state=UP), row.program, (row.bound, row.port)
+        listener.native, listener.native_cookie = native, cookie_of(view(native)) if native >= 0 else 0
+        listener.needs_tcp = False
+        listener.accepted_by.clear()
+        listener.admitted.clear()
+        return listener
 
     def reopen(self) -> None:
         """Reopen all real ports, because this host joined or left a cluster, or changed its address."""
@@ -267,11 +322,10 @@ class Listeners:
         """Remove the rows, files, watches and descriptor copies of listeners that their programs have closed."""
         removed = [listener for listener in listeners if self._by_cookie.pop(listener.cookie, None) is not None]
         for listener in removed:
-            self._count_by_user[listener.row.uid] -= 1
-            self._natives.pop(listener.native_cookie, None)
-            self._natives.pop(listener.replaced_cookie, None)
-            self.accepting.fail_all(listener)
-            self.accepting.unwatch(listener)
+            self._unregister(listener)
+            if listener.cookie not in self._guests:
+                self.accepting.fail_all(listener)
+                self.accepting.unwatch(listener)
         self._withdraw(*removed)
         for listener in removed:
             if listener.native >= 0:
@@ -279,6 +333,24 @@ class Listeners:
                 listener.native = -1
             listener_options.forget(listener.cookie)
             self.reserved_ports.forget(key_of(listener.cookie), listener.program, listener.name[1])
+
+    def _unregister(self, listener: Listener) -> None:
+        self._count_by_user[listener.row.uid] -= 1
+        self._natives.pop(listener.native_cookie, None)
+        self._natives.pop(listener.replaced_cookie, None)
+
+    def release(self, cookie: int) -> None:
+        """Let go of a listener that now belongs to another program. Its row, file and real port stay."""
+        if (listener := self._by_cookie.pop(cookie, None)) is None:
+            return
+        self._unregister(listener)
+        self._closed.pop(cookie, None)
+        self._guests[cookie] = listener
+        self.real_ports.release(listener)
+        if listener.native >= 0:
+            os.close(listener.native)
+            listener.native = -1
+        self.changed(listener.row)
 
     def _drop_in_batches(self, listeners: Iterable[Listener]) -> None:
         self._closed |= {listener.cookie: listener for listener in listeners}
@@ -332,8 +404,13 @@ class Listeners:
 
     def drop_program(self, program: TrappedProgram) -> None:
         """Drop the listeners of a program whose last process has exited."""
-        self._drop_in_batches(item for item in self._by_cookie.values() if item.program == program.number)
         self.accepting.forget_program(program)
+        listeners = self.of_program(program)
+        self._guests |= {item.cookie: item for item in listeners if item.waiting}  # a successor has just received it
+        self._drop_in_batches(listeners)
+
+    def of_program(self, program: TrappedProgram) -> list[Listener]:
+        return [item for item in self._by_cookie.values() if item.program == program.number]
 
     def live(self) -> dict[int, bool]:
         """Return the cookies of all open Unix listeners, each with False if it was shut down."""

@@ -19,6 +19,7 @@ import time
 from collections import deque
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from typing import NoReturn
 
 from appswitch.channel import codec, messages
@@ -186,6 +187,17 @@ class WorkerLoop:
                 self._stored.setdefault(number, {})[key] = fds
             case messages.AttachProgram():
                 self._attach(message)
+            case messages.ReleaseListener(cookie):
+                self._kernel.release(cookie)
+                self._worker.listeners.release(cookie)
+            case messages.AdoptListener(number, cookie) if program := self._worker.programs.get(number):
+                self._adopt_listener(program, cookie)
+            case messages.DetachProgram(number):
+                for fd in chain.from_iterable(self._stored.pop(number, {}).values()):
+                    os.close(fd)  # of a listener that it has not lived to adopt
+                if program := self._worker.programs.get(number):
+                    self._stop_receiving(program)
+                    self._detach_soon(program)
             case messages.OpenPorts(number, places, ports):
                 for endpoint, fd in zip(places, ports, strict=True):
                     self._opened.add(number, endpoint, fd)
@@ -233,6 +245,8 @@ class WorkerLoop:
             self._kernel.attach(program, message.hooks, message.fallback, message.tcp_tables)
         if message.again:  # an earlier worker served this program
             self._recover(program)
+        elif program.number in self._stored:  # it has inherited listeners
+            self._recover_listeners(program, self._stored.pop(program.number))
         self._start_serving(program, message)
         self._watch(program)
         self._supervisor.send(messages.Attached(program.number))
@@ -260,12 +274,9 @@ class WorkerLoop:
         self._recover_ends(program, stored)
         self._call_state.restore(program)
         undelivered = handover.take(self._supervisor, stored)
-        unix_listeners = inbound.take_stored(stored)
         if fds := stored.pop(bound_ports.key_of(program.number), None):
             self._kernel.bound_ports[program.number].resume(*fds)
-        self._worker.listeners.recover(program, stored)
-        if program.options.generator == KERNEL:
-            self._kernel.recover(program, unix_listeners)
+        self._recover_listeners(program, stored)
         self._worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
         self._events.guard(detached_route.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
@@ -274,6 +285,19 @@ class WorkerLoop:
         if program.generator.has_unanswered():
             # The previous worker died before it could record this call's thread.
             self._restart_calls(program.threads())
+
+    def _recover_listeners(self, program: TrappedProgram, stored: dict[str, list[int]], passed: int = 0) -> None:
+        unix_listeners = inbound.take_stored(stored)
+        self._worker.listeners.recover(program, stored, passed)
+        if program.options.generator == KERNEL:
+            self._kernel.recover(program, unix_listeners)
+
+    def _adopt_listener(self, program: TrappedProgram, cookie: int) -> None:
+        """Serve a listener that the supervisor has moved to a program from its predecessor."""
+        self._recover_listeners(program, self._stored.pop(program.number, {}), cookie)
+        self._monitor.update_refusing(program.number)
+        if (listener := self._worker.listeners.get(cookie)) is not None:
+            self._worker.listeners.changed(listener.row)
 
     def _recover_ends(self, program: TrappedProgram, stored: dict[str, list[int]]) -> None:
         worker = self._worker
@@ -324,9 +348,21 @@ class WorkerLoop:
             self._trap(program)
 
     def _on_exit(self, program: TrappedProgram) -> None:
+        """Handle a program's exit. Its listeners go on until the supervisor has looked for a successor."""
+        self._stop_receiving(program)
+        if not self._worker.listeners.of_program(program):
+            self._detach_soon(program)
+
+    def _stop_receiving(self, program: TrappedProgram) -> None:
+        if self._by_fd.pop(program.generator.fd, None) is not None or program.number in self._watches:
+            self._events.remove_listener(program.generator.fd)
+        if program.number in self._watches:
+            self._events.forget(self._watches.pop(program.number))
+
+    def _detach_soon(self, program: TrappedProgram) -> None:
         """Schedule the detach of a program that has exited. Many may exit together, so calls are served first."""
-        self._events.remove_listener(program.generator.fd)
-        self._by_fd.pop(program.generator.fd, None)
+        if program in self._exited:
+            return
         self._exited.append(program)
         if len(self._exited) == 1:
             self._events.call_later(0, self._detach_batch)
@@ -339,8 +375,6 @@ class WorkerLoop:
             self._events.guard(self._detach, program)
 
     def _detach(self, program: TrappedProgram) -> None:
-        if program.number in self._watches:
-            self._events.forget(self._watches.pop(program.number))
         self._monitor.detach(program)
         self._kernel.detach(program)
         self._worker.forget_program(program)

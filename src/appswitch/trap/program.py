@@ -123,6 +123,8 @@ class TrappedProgram:
         self.bound_unanswered: set[int] = set()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
         self.requested_reset: set[int] = set()
+        #: Other programs' listeners on which it has called accept().
+        self.foreign_listeners: set[int] = set()
         #: UDP sockets whose coming bind() the relay process has acknowledged. The repeated call then binds.
         self.announced: set[int] = set()
         #: Sockets whose bind() waits for the relay, each with its deadline on the monotonic clock.

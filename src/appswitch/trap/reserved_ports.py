@@ -5,16 +5,23 @@ A listener's native socket is the TCP socket that the program bound. The supervi
 
 from __future__ import annotations
 
+import logging
+import os
+import socket
 from collections.abc import Callable
 from typing import NamedTuple
 
+from appswitch.linux import libc, other_namespace, sockaddr
 from appswitch.linux.seccomp import Call
+from appswitch.linux.view import view
 from appswitch.peer.listening import PersistentWindows
 from appswitch.trap.events import Events
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.sockets import Listener
+from appswitch.trap.sockets import Listener, apply_options
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.waiting_calls import PendingCalls
+
+log = logging.getLogger("appswitch.worker")
 
 
 class _Closing(NamedTuple):
@@ -43,6 +50,28 @@ class ReservedPorts:
         self._supervisor.store(key_of(listener.cookie), listener.program, fds)
         if isinstance(windows, PersistentWindows):
             windows.close_fd()
+
+    def move_into(self, program: TrappedProgram, listener: Listener) -> None:
+        """Reserve the port of a listener that another program has created in this program's namespace instead."""
+        if listener.native >= 0 and program.owns(view(listener.native)):
+            return
+        try:
+            with other_namespace.socket_beside(program.diag.fileno(), listener.family) as native:
+                apply_options(native, listener.options)
+                for level, name, value in listener.inherited:
+                    native.setsockopt(level, name, value)
+                if listener.family == socket.AF_INET6:
+                    native.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not listener.row.dual)
+                address = sockaddr.encode(listener.family, *listener.name)
+                libc.call("bind", native.fileno(), address, len(address))
+                native.listen(1)
+                if listener.native >= 0:
+                    os.close(listener.native)
+                listener.native = native.detach()
+        except OSError as error:  # for example, the program has bound another socket to the port
+            log.info("port %d is not reserved in program %d: %s", listener.name[1], program.number, error)
+        else:
+            self.store(listener)
 
     def forget(self, key: str, program: int, port: int) -> None:
         """Ask the supervisor to close its copies of the native socket that holds this port."""

@@ -147,7 +147,6 @@ class Worker:
             supervisor,
             self.diag,
             self.hosts,
-            is_only_worker=self.is_only_worker,
             per_user=settings.listeners_per_user,
             on_readable=partial(reactions.queue_ready, self),
             new_acceptor=partial(reactions.real_port_acceptor, self),
@@ -184,7 +183,7 @@ class Worker:
     def set_worker_count(self, workers: int) -> None:
         self.settings = replace(self.settings, workers=workers)
         self.source_ports = SourcePorts(self.settings.index, workers)
-        self.is_only_worker = self.listeners.is_only_worker = not self.settings.others_ends
+        self.is_only_worker = not self.settings.others_ends
 
     def retag(self, program: TrappedProgram, tags: Tags) -> None:
         """Use new tags for the program's future connections, and write them to its listeners' rows."""

@@ -124,6 +124,11 @@ class Standby(WorkerLoop):
     def _on_forgotten(self, key: str) -> None:
         self._events.call_later(0, partial(self._worker.listeners.reserved_ports.forgotten, key))
 
+    def _on_exit(self, program: TrappedProgram) -> None:
+        """Detach the program at once, because no supervisor will look for a successor."""
+        self._stop_receiving(program)
+        self._detach_soon(program)
+
     def _detach(self, program: TrappedProgram) -> None:
         """Release everything held for a program that has exited, and exit if it was the last one."""
         super()._detach(program)

@@ -34,10 +34,19 @@ _MAX_REMEMBERED = 1000
 
 
 class Draining:
-    """Handles drain requests. `view` returns the supervisor's state, and `save_host` persists the host's drain."""
+    """Handles drain requests. `view` returns the supervisor's state, and `save_host` persists the host's drain.
 
-    def __init__(self, context: SupervisorContext, view: Callable[[], View], save_host: Callable[[], None]) -> None:
-        self._context, self._view, self._save_host = context, view, save_host
+    `before_drain` is called with the programs that are about to be drained or stopped.
+    """
+
+    def __init__(
+        self,
+        context: SupervisorContext,
+        view: Callable[[], View],
+        save_host: Callable[[], None],
+        before_drain: Callable[[list[ProgramEntry]], None],
+    ) -> None:
+        self._context, self._view, self._save_host, self._before_drain = context, view, save_host, before_drain
         #: The programs that a forked process (`stopping.run`) is waiting for.
         self._stopping: set[int] = set()
         #: The numbers of the last programs that `stop` was applied to.
@@ -54,6 +63,8 @@ class Draining:
                 with closing(Table(context.run_dir.table, readonly=True)) as table:
                     request = request._replace(name=short_names.full_name(table, request.name))
             entries, skipped = self._select(request, None if client.is_owner_or_root else client.uid)
+            if request.action not in (draining.SHOW, draining.UNDRAIN):
+                self._before_drain(entries)
             with closing(Table(context.run_dir.table)) as table:
                 if request.action != draining.SHOW:
                     _mark(table, request, entries)

@@ -50,7 +50,9 @@ def check(entry: ProgramEntry, client_uid: int) -> None:
 
 
 class KernelPrograms:
-    def __init__(self, context: SupervisorContext) -> None:
+    def __init__(self, context: SupervisorContext, spare_hooks: Callable[[], list[int]]) -> None:
+        """`spare_hooks` returns the hooks of listeners that have outlived their programs, if there are any."""
+        self._spare_hooks = spare_hooks
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._children, self._compiler = context.children, context.roles.compiler
         self._numbers = itertools.count()
@@ -81,7 +83,7 @@ class KernelPrograms:
             )
         hook_fds: list[int] = []
         try:
-            hook_fds.extend(hooks.load(self._hooks()))
+            hook_fds.extend(hooks.load(self._hooks() or self._spare_hooks()))
             hooks.Hooks(hook_fds).attach(fds["cgroup"][0], entry.number, entry.identity, view(fds["fallback"][0]))
         except OSError as error:
             self._loop.close_later(hook_fds)

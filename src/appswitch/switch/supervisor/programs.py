@@ -14,6 +14,8 @@ from collections import deque
 from contextlib import closing, suppress
 from functools import partial
 
+import lmdb
+
 from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.control.errors import SwitchError
@@ -22,7 +24,7 @@ from appswitch.linux import systemd_units
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal
 from appswitch.model.policy.groups import group_typo_warnings
-from appswitch.model.service import program_of
+from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import published_ports, unit_filters
 from appswitch.switch.policy import exchange, owners, users
@@ -36,11 +38,13 @@ from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.device_closer import DeviceCloser
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.open_request import OpenRequests
+from appswitch.switch.supervisor.orphanage import Orphanage
 from appswitch.switch.supervisor.ownership import Ownership
 from appswitch.switch.supervisor.sandboxes import SandboxTracker
 from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.starting import StartingPrograms
 from appswitch.switch.supervisor.tagging import Tagging
+from appswitch.switch.supervisor.takeover import Takeovers
 from appswitch.switch.supervisor.tracers import Tracers
 from appswitch.switch.supervisor.worker_fds import WorkerFds
 from appswitch.switch.supervisor.worker_pool import WorkerPool
@@ -68,7 +72,8 @@ class Programs:
         self.launched = 0
         self.starting = StartingPrograms(self._loop, self._relay, self._on_ready)
         self.tracers = Tracers(context, self._on_traced)
-        self.kernel = kernel_programs.KernelPrograms(context)
+        orphanage = Orphanage(context)
+        self.kernel = kernel_programs.KernelPrograms(context, orphanage.hooks)
         self.tagging = Tagging(context, self.kernel, self._save, lambda entries: self.sandboxes.retagged(entries))
         self.sandboxes: SandboxTracker = SandboxTracker(context, self.tagging, self._save)
         self.ownership = Ownership(context)
@@ -79,11 +84,13 @@ class Programs:
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
         self._worker_fds = WorkerFds(context)
+        self.takeovers = Takeovers(context, self._worker_fds, orphanage)
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
         self.sandboxes.resume()
         self._worker_fds.resume()
+        self.takeovers.resume()
         for entry in self._registry.entries.values():
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
 
@@ -230,6 +237,7 @@ class Programs:
             log.exception("program %d could not be registered", entry.number)
             self._remove([entry])
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
+        self.takeovers.on_attach(entry)
         shared = len(self._registry.sharing(entry.identity.vip)) > 1
         has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
         helpers = ("compiler",) if has_hooks else ("tracer",) if traced else ()
@@ -292,6 +300,8 @@ class Programs:
 
     def _remove(self, entries: list[ProgramEntry]) -> None:
         ended = [entry for entry in entries if self._registry.release(entry.number) is not None]
+        with suppress(lmdb.Error):  # the run directory is gone
+            self.takeovers.on_exit(ended)
         for entry in ended:
             self._detach(entry)
         try:
@@ -310,6 +320,7 @@ class Programs:
         for child in (self._relay, *self._workers):
             child.forget_program(entry.number)
         self._children.send(self._relay, messages.DetachDevice(entry.number), entry.number)
+        self._children.send(self._workers[entry.worker], messages.DetachProgram(entry.number))
         self._worker_fds.forget_program(entry.worker, entry.number)
         self._isolation.on_program_exit(entry)
         self.pool.on_program_exit(entry)
@@ -321,8 +332,8 @@ class Programs:
     def _delete_rows(self) -> None:
         """Delete the rows of exited programs. On a full disk, this is retried when the next program exits."""
         ended, self._undeleted = self._undeleted, []
-        self._remove_sockets({entry.number for entry in ended})
         with closing(Table(self._run_dir.table)) as table:
+            self._remove_sockets(table, {entry.number for entry in ended})
             for entry in ended:
                 try:
                     table.delete_program(entry.number)
@@ -334,16 +345,19 @@ class Programs:
                     )
                     self._undeleted.append(entry)
 
-    def _remove_sockets(self, programs: set[int]) -> None:
+    def _remove_sockets(self, table: Table, programs: set[int]) -> None:
         """Remove the socket files of these programs' listeners, in case their worker has died."""
         try:
             names = os.listdir(f"{self._run_dir}/l")
         except FileNotFoundError:
             return  # the directory was removed
-        for name in names:
-            if program_of(int(name, 16)) in programs:  # the file's name is the instance's number
-                with suppress(FileNotFoundError):  # the worker has removed it
-                    os.unlink(f"{self._run_dir}/l/{name}")
+        paths = {row.listener for number in programs for row in table.services(number, TCP)}
+        # A file's name is the instance's number, which tells who created it. Its row may be a successor's by now.
+        if others := {f"l/{name}" for name in names if program_of(int(name, 16)) in programs} - paths:
+            paths |= others - {row.listener for row in table.services(proto=TCP)}
+        for path in paths:
+            with suppress(FileNotFoundError):  # the worker has removed it
+                os.unlink(f"{self._run_dir}/{path}")
 
     # Workers and the relay
 
@@ -380,6 +394,8 @@ class Programs:
         match message:
             case messages.Attached(number):
                 self.starting.on_attached(number, "relay" if child is self._relay else "worker")
+            case messages.ClaimListeners(number) if entry := self._registry.entries.get(number):
+                self.takeovers.on_claim(entry)
             case messages.Compiled(request):
                 self.kernel.on_compiled(request)
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):

@@ -99,7 +99,7 @@ class Supervisor:
         self._programs = Programs(context, self._cluster, pool, self._isolation, self._shutdown)
         self._node_agent = NodeAgent(context, self._programs.sandboxes.set_pods)
         self._watchdog = Watchdog(context, self._programs.on_stall)
-        self._draining = Draining(context, self._view, self._cluster.save_host_state)
+        self._draining = Draining(context, self._view, self._cluster.save_host_state, self._programs.takeovers.on_drain)
         self._handlers = handler_table(
             context,
             self._view,

@@ -6,6 +6,7 @@ A worker is a process that answers programs' system calls. `worker` is its index
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Iterable
 from functools import partial
 
 from appswitch.channel import messages
@@ -37,20 +38,33 @@ class WorkerFds:
 
     def forget(self, worker: int, key: str, child: Child) -> None:
         """Close an item's descriptors, and notify `child` when all copies are closed."""
-        self._keeper.drop(f"worker/{worker}/{key}", partial(self._forgotten, worker, key, child))
+        item = self._items[worker].get(key)
+        self._keeper.drop(f"worker/{worker}/{key}", partial(self._forgotten, worker, key, item, child))
 
-    def _forgotten(self, worker: int, key: str, child: Child) -> None:
-        """Close the last copies, now that the keeper has closed its own."""
-        _, fds = self._items[worker].pop(key, (0, []))
-        close_all(fds)  # at once, because the event loop does not watch them
+    def _forgotten(self, worker: int, key: str, item: tuple[int, list[int]] | None, child: Child) -> None:
+        """Close the last copies, now that the keeper has closed its own. The key may have a new item by now."""
+        if item is not None and self._items[worker].get(key) is item:
+            close_all(self._items[worker].pop(key)[1])  # at once, because the event loop does not watch them
         self._forks.after_children_closed(lambda: self._children.send(child, messages.Forgotten(key)))
 
+    def items(self, worker: int, keys: Iterable[str]) -> dict[str, list[int]]:
+        """Return the descriptors that are stored under these keys."""
+        return {key: self._items[worker][key][1] for key in keys if key in self._items[worker]}
+
+    def remove(self, worker: int, keys: Iterable[str]) -> dict[str, list[int]]:
+        """Remove and return the descriptors that are stored under these keys."""
+        items = self.items(worker, keys)
+        for key in items:
+            del self._items[worker][key]
+            self._keeper.drop(f"worker/{worker}/{key}")
+        return items
+
     def forget_program(self, worker: int, number: int) -> None:
-        for _, fds in self._take(worker, number).values():
+        for fds in self._take(worker, number).values():
             self._loop.close_later(fds)
 
     def move(self, number: int, worker: int, to_worker: int) -> None:
-        for key, (_, fds) in self._take(worker, number).items():
+        for key, fds in self._take(worker, number).items():
             self._put(to_worker, key, number, fds)
 
     def send_to(self, worker: int, child: Child, only: int | None = None) -> None:
@@ -63,10 +77,6 @@ class WorkerFds:
         self._items[worker][key] = (number, fds)
         self._keeper.put(f"worker/{worker}/{key}", {"number": number}, fds)
 
-    def _take(self, worker: int, number: int) -> dict[str, tuple[int, list[int]]]:
+    def _take(self, worker: int, number: int) -> dict[str, list[int]]:
         """Remove and return the items of one program."""
-        items = {key: item for key, item in self._items[worker].items() if item[0] == number}
-        for key in items:
-            del self._items[worker][key]
-            self._keeper.drop(f"worker/{worker}/{key}")
-        return items
+        return self.remove(worker, [key for key, item in self._items[worker].items() if item[0] == number])

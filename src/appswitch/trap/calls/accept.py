@@ -25,6 +25,7 @@ from appswitch.trap import sigpipe
 from appswitch.trap.bound_ports import allow_rebinding
 from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
 from appswitch.trap.link_local import encode_name
+from appswitch.trap.listeners import is_replacement
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, apply_options
@@ -60,12 +61,16 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
             if (replacement := worker.listeners.replacement_for(cookie)) is None:
                 if is_nested(sock):
                     raise NestedNamespace
+                if is_replacement(sock) and not program.owns(sock):
+                    raise Failure(errno.EINVAL)  # its service has ended, and what is left in its queue is for nobody
                 program.proceed(call)
                 return
             native, sock, listener = sock, adopt(program, call, sock, replacement), replacement
             release(native)
         if flags & ~VALID_FLAGS:
             raise Failure(errno.EINVAL)
+        if listener.program != program.number:
+            worker.listeners.check_foreign(program, listener)
         sigpipe.at_accept(worker, program, call, listener, flags)
         if listener.waiting:
             # A new call from this thread means that its parked one was interrupted.

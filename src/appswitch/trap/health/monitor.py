@@ -110,7 +110,7 @@ class HealthMonitor:
     def attach(self, program: TrappedProgram, runner: int) -> None:
         """Start monitoring a program. Takes ownership of `runner`, the socket to its `launch.check_runner`, or -1."""
         self._queues.recover(program)
-        self._update_refusing(program.number)
+        self.update_refusing(program.number)
         if program.options.health is not None:
             self._checks[program.number] = HealthChecks(self._worker, program, program.options.health, runner)
 
@@ -123,12 +123,12 @@ class HealthMonitor:
         self._drains.clear()
         worker = self._worker
         for program in worker.programs.values():
-            self._update_refusing(program.number)
+            self.update_refusing(program.number)
             if program.options.expose or program.engine is not None:
                 for row in worker.table.services(program.number, TCP):
                     worker.listeners.changed(row)
 
-    def _update_refusing(self, number: int) -> None:
+    def update_refusing(self, number: int) -> None:
         """Make a program's ports refuse other hosts' connections, from the last step of its stop until `undrain`."""
         table, listeners = self._worker.table, self._worker.listeners
         mark = table.marks.of(number).get(DRAIN)

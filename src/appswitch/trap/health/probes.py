@@ -98,6 +98,7 @@ class ConnectionProbe:
                 worker.listeners.refused(row)
                 continue
             return
+        worker.listeners.claim(self._program)  # it may have an older program's listener
         self._report(f"it does not listen on port {port}" if port else "it listens on no TCP port")
 
     def _connect(self, row: Service, carrier: socket.socket) -> None:

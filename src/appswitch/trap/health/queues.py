@@ -75,6 +75,8 @@ class QueueSampler:
             elif cookie not in self._tracked:
                 continue
             row, previous = self._tracked[cookie]
+            if listener is not None and listener.program != row.program:  # it has passed to a successor
+                row, previous = listener.row, AcceptQueue()
             queue = previous.after(lengths.get(cookie, 0), listener.accepts, now) if listener else AcceptQueue()
             if queue.state != previous.state:
                 writes_left -= 1

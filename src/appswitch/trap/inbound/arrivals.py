@@ -157,7 +157,7 @@ def _verify(worker: Worker, listener: Listener, source: str, data: bytes) -> tup
     size, ring = proxy2.size(data), worker.hosts.ring
     if len(data) < size:
         raise Truncated(size)
-    if ring is None or listener.real_port_fd < 0:  # its replay windows are gone
+    if ring is None or (listener.row.state == DOWN and listener.real_port_fd < 0):  # its replay windows are gone
         return size, None
     program = worker.programs.get(listener.row.program)
     sandbox = None if program is None or program.engine is None else worker.table.sandboxes.of(program.engine.container)

@@ -164,6 +164,16 @@ class RealPorts:
             listener.real_port_fd = -1
         _forget_windows(listener)
 
+    def release(self, listener: Listener) -> None:
+        """Stop accepting, and leave the port open for another worker. Headers that are being read are still checked."""
+        self._close_previous(listener)
+        if listener.acceptor is not None:
+            listener.acceptor.stop()
+            listener.acceptor = None
+        if listener.real_port_fd >= 0:
+            os.close(listener.real_port_fd)
+            listener.real_port_fd = -1
+
     def reopen(self, listener: Listener) -> None:
         """Move a listener to a new real port, and publish that in the table."""
         if not self._needs_port(listener.row) and not listener.row.real[0]:

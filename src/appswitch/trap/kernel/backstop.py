@@ -46,6 +46,11 @@ class Backstop:
         self._arrivals, self._gates = self._arrivals.dup(), self._gates.dup()  # the program may exit meanwhile
         self._worker.listeners.real_ports.lingering.add(self._listener.row, self._port, self._close)
 
+    def release(self) -> None:
+        """Stop accepting, and leave the socket open for another worker."""
+        self._acceptor.stop()
+        os.close(self._acceptor.fd)
+
     def _close(self) -> None:
         self._acceptor.stop()
         self._gates.delete(layout.backstop_key(self._port))

@@ -17,7 +17,9 @@ from contextlib import suppress
 from appswitch.channel import messages
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
+from appswitch.linux import libc
 from appswitch.linux.acceptor import Acceptor
+from appswitch.linux.bpf.maps import BpfMap
 from appswitch.peer import tcp
 from appswitch.peer.dialer import LAST_TIMEOUT
 from appswitch.peer.handoff import Note
@@ -86,15 +88,20 @@ class KernelListener:
         gate = None if self._closed else self._hooks.gate(self.port)
         return gate is not None and gate.id == self._gate
 
-    def _program_exited(self) -> bool:
-        """Return whether the program has exited, so that the descriptors of its hooks are closed."""
-        return self.listener.program not in self._worker.programs
+    def release(self) -> None:
+        """Stop accepting, and close only this process's copies: the listener now belongs to another program."""
+        self._closed = True
+        self._acceptor.stop()
+        self._unix_listener.close()
+        if self._backstop is not None:
+            self._backstop.release()
 
-    def close(self) -> None:
+    def close(self, *, shut_down: bool = True) -> None:
         """Refuse further clients, and pass the queued ones to the service's other listeners."""
         self._closed = True
-        with suppress(OSError):
-            self._unix_listener.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
+        if shut_down:
+            with suppress(OSError):
+                self._unix_listener.shutdown(socket.SHUT_RDWR)  # the supervisor has a copy
         self._acceptor.start()
         while self._acceptor.accept_pending():
             pass
@@ -127,14 +134,13 @@ class KernelListener:
         path = layout.INGRESS if note.kind == INGRESS else layout.FALLBACK
         arrivals.put(caller, layout.ARRIVAL.pack(note.client, note.client_port, note.server, note.server_port, path))
 
-        def finish() -> None:
-            connected = not (self._program_exited() or tcp.is_connecting(far) or tcp.has_failed(far))
+        def finish(arrivals: BpfMap) -> None:
+            connected = not (tcp.is_connecting(far) or tcp.has_failed(far))
             # If the listener was closed earlier, another process may own the port by now.
             if connected and layout.was_admitted(arrivals.get(caller)):
                 splice(worker, near, far)
                 return
-            if not self._program_exited():
-                arrivals.delete(caller)
+            arrivals.delete(caller)
             tcp.reset(far)
             if self.is_open():
                 near.close()
@@ -144,13 +150,15 @@ class KernelListener:
         def on_done() -> None:
             stop()
             self._dialing -= 1
-            finish()
+            with libc.closing_fd(copy.fd):
+                finish(copy)
             if not self._closed:
                 self._acceptor.start()
 
         far.connect_ex(("127.0.0.1", self.port))
         if tcp.is_connecting(far):
+            copy = arrivals.dup()  # the program may exit meanwhile, and leave the listener to a successor
             self._dialing += 1
             stop = worker.wait(far, select.EPOLLOUT, on_done, LAST_TIMEOUT, on_done)
         else:
-            finish()
+            finish(arrivals)

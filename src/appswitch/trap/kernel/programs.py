@@ -80,11 +80,12 @@ class KernelCalls:
         self._worker.compiled_maps.watch()
 
     def recover(self, program: TrappedProgram, unix_listeners: dict[int, list[int]]) -> None:
-        """Serve the previous worker's listeners. `unix_listeners` is the result of `inbound.take_stored`."""
+        """Serve the listeners of a previous worker or program. `unix_listeners` comes from `inbound.take_stored`."""
         worker, hooks = self._worker, self._hooks[program.number]
         gates = {gate.instance: (port, gate.id) for port, gate in hooks.gates().items()}
+        served = {server.listener.cookie for server in self._servers.values()}
         for row in worker.table.services(program.number, TCP):
-            if (listener := worker.listeners.get(row.cookie)) is None:
+            if (listener := worker.listeners.get(row.cookie)) is None or row.cookie in served:
                 continue
             if row.instance in gates and row.cookie in unix_listeners:
                 fd, *backstop = unix_listeners.pop(row.cookie)
@@ -98,18 +99,25 @@ class KernelCalls:
         for cookie, fds in unix_listeners.items():
             for fd in fds:
                 os.close(fd)
-            self._supervisor.forget(inbound.key_of(cookie))
+            if worker.listeners.row_of(cookie) is None:  # otherwise it has just passed to another program
+                self._supervisor.forget(inbound.key_of(cookie))
 
     def detach(self, program: TrappedProgram) -> None:
         if (hooks := self._hooks.pop(program.number, None)) is not None:
             for server in list(self._servers.values()):
                 if server.listener.program == program.number:
-                    self._remove(server)
+                    # The supervisor has closed its copies, unless it keeps the listener for a later program.
+                    self._servers.pop(server.port).close(shut_down=False)
             self._ports.pop(program.number).close()
             self.bound_ports.pop(program.number).close()
             self._tcp_tables.remove(program.number)
             for fd in hooks.fds:
                 os.close(fd)
+
+    def release(self, cookie: int) -> None:
+        """Stop serving a listener, and leave its Unix listener open for a successor."""
+        for server in [server for server in self._servers.values() if server.listener.cookie == cookie]:
+            self._servers.pop(server.port).release()
 
     def _sweep(self) -> None:
         for server in [server for server in self._servers.values() if not server.is_open()]:
@@ -191,8 +199,11 @@ class KernelCalls:
         worker, state, backlog = self._worker, hooks.state(sock), listen.backlog_of(call)
         if self._waits_for_port(program, call, state.local_port if state.bound else 0):
             return
-        if state.role == layout.LISTENER and state.real_port in self._servers:
+        is_foreign = state.program != program.number and hooks.gate(state.real_port) is not None
+        if state.role == layout.LISTENER and (is_foreign or state.real_port in self._servers):
             sock.listen(backlog)
+            if is_foreign:
+                worker.listeners.claim(program)
             worker.compiled_maps.reply_when_current(program, call)
             return
         if state.role != layout.LISTENER and not tcp.has_failed(sock):
