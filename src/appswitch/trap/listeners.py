@@ -283,6 +283,7 @@ class Listeners:
                 self._register(listener)
                 self._recover_options(listener)
                 listener_options.withdraw_window(cookie)
+
     def _own(self, row: Service, native: int) -> Listener:
         """Return the record for a row that this worker takes over. A guest's is reused, because calls wait on it."""
         if (listener := self._guests.pop(row.cookie, None)) is None:

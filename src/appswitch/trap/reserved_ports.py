@@ -11,13 +11,14 @@ import socket
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.linux import libc, other_namespace, sockaddr
+from appswitch.linux import libc, other_namespace
 from appswitch.linux.seccomp import Call
 from appswitch.linux.view import view
 from appswitch.peer.listening import PersistentWindows
 from appswitch.trap.events import Events
+from appswitch.trap.link_local import encode_name
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.sockets import Listener, apply_options
+from appswitch.trap.sockets import Listener, apply_options, temporary_option
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.waiting_calls import PendingCalls
 
@@ -55,6 +56,7 @@ class ReservedPorts:
         """Reserve the port of a listener that another program has created in this program's namespace instead."""
         if listener.native >= 0 and program.owns(view(listener.native)):
             return
+        listener.holder = 0, -1  # that process is the other program's
         try:
             with other_namespace.socket_beside(program.diag.fileno(), listener.family) as native:
                 apply_options(native, listener.options)
@@ -62,9 +64,10 @@ class ReservedPorts:
                     native.setsockopt(level, name, value)
                 if listener.family == socket.AF_INET6:
                     native.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not listener.row.dual)
-                address = sockaddr.encode(listener.family, *listener.name)
-                libc.call("bind", native.fileno(), address, len(address))
-                native.listen(1)
+                address = encode_name(program, None, listener.family, listener.name)
+                with temporary_option(native, socket.SOL_SOCKET, socket.SO_REUSEADDR, (1).to_bytes(4, "little")):
+                    libc.call("bind", native.fileno(), address, len(address))
+                    native.listen(1)
                 if listener.native >= 0:
                     os.close(listener.native)
                 listener.native = native.detach()

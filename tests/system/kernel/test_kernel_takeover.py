@@ -64,7 +64,7 @@ def test_a_chain_of_handovers_fails_no_client_and_leaks_nothing(pair, actor_on, 
         # The successor has not called accept() when the old program exits, and no connection is lost inside that one.
         new = actor_on(one, name, options=options)
         hand(old, new)
-        groups.append(group_of(old.pid))
+        groups.append(group_of(old.pid))  # a later program may get the same name
         end(one, old)
         assert await_owner(one, new)[0]["instance"] == instance
         new(SERVE)
@@ -84,7 +84,8 @@ def test_a_chain_of_handovers_fails_no_client_and_leaks_nothing(pair, actor_on, 
     )
     old(SERVE)
     assert [set(client("calling.stop()")) for client in clients] == [{"heard"}] * len(clients)
-    assert generator != "kernel" or not any(group.exists() for group in groups)
+    if generator == "kernel":
+        wait_until(lambda: not any(group.exists() for group in set(groups) - {group_of(old.pid)}), lambda: str(groups))
 
 
 SERVE = """
