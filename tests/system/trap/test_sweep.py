@@ -44,7 +44,6 @@ def scene(tmp_path, monkeypatch):
         supervisor=supervisor,
         diag=None,
         hosts=SimpleNamespace(node=LocalNode()),
-        is_only_worker=True,
         per_user=1000,
         on_readable=None,
         new_acceptor=None,
