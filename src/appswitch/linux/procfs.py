@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import os
 import signal
+import socket
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -128,12 +129,25 @@ def blocked_syscall(tid: int) -> BlockedSyscall | None:
 
 def sockets(tid: int) -> dict[int, int]:
     """Return the inode of each socket of a thread, by descriptor number. Raises OSError."""
+    try:
+        names = os.listdir(f"/proc/{tid}/fd")
+    except PermissionError:
+        return _sockets_by_fdinfo(tid)
     inodes = {}
-    for name in os.listdir(f"/proc/{tid}/fd"):
+    for name in names:
         with suppress(FileNotFoundError):
             if (link := os.readlink(f"/proc/{tid}/fd/{name}")).startswith("socket:["):
                 inodes[int(name)] = int(link[8:-1])
     return inodes
+
+
+def _sockets_by_fdinfo(tid: int) -> dict[int, int]:
+    """Like `sockets`, for a process that is not dumpable. The owner of its user namespace may still read its fdinfo."""
+    with socket.socket(socket.AF_UNIX) as ours:
+        lines = read_text(f"/proc/self/fdinfo/{ours.fileno()}").splitlines(keepends=True)
+    mount = "".join(line for line in lines if line.startswith("mnt_id:"))  # all sockets are in one file system
+    texts = {int(name): read_text(f"/proc/{tid}/fdinfo/{name}") for name in os.listdir(f"/proc/{tid}/fdinfo")}
+    return {number: inode(text.encode()) for number, text in texts.items() if mount and mount in text}
 
 
 def descriptors_of_kind(tid: int, link: str) -> list[int]:

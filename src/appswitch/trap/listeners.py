@@ -31,7 +31,6 @@ from appswitch.model.address import MAPPED, unpack
 from appswitch.model.routing import balance
 from appswitch.model.service import TCP, Service, instance_number, program_of
 from appswitch.model.states import DOWN, UP
-from appswitch.model.takeover import may_take_over
 from appswitch.peer.hosts import Hosts
 from appswitch.table.store import Table
 from appswitch.trap import listener_options, orphans
@@ -39,7 +38,7 @@ from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
-from appswitch.trap.program import Failure, TrappedProgram, cookie_of, remember
+from appswitch.trap.program import Failure, TrappedProgram, cookie_of
 from appswitch.trap.reserved_ports import ReservedPorts, cookie_in, key_of
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -154,21 +153,6 @@ class Listeners:
     def row_of(self, cookie: int) -> Service | None:
         """Return the row of any worker's listener."""
         return next((row for row in self._table.services(proto=TCP) if row.cookie == cookie), None)
-
-    def check_foreign(self, program: TrappedProgram, listener: Listener) -> None:
-        """Raise Failure(EPERM) unless the program may accept on this listener of another. If it may, it claims it."""
-        allowed = may_take_over(program.identity, listener.row)
-        if listener.cookie not in program.foreign_listeners:
-            remember(program.foreign_listeners, listener.cookie)
-            if allowed:
-                self.claim(program)
-            else:
-                log.warning(
-                    "%s (program %d) may not accept on port %d of program %d: its name, address or user differs",
-                    program.identity.label, program.number, listener.row.port, listener.program,
-                )  # fmt: skip
-        if not allowed:
-            raise Failure(errno.EPERM)
 
     def claim(self, program: TrappedProgram) -> None:
         """Ask the supervisor to give the program the rows of the listeners that older programs have passed to it."""

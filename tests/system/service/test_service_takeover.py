@@ -5,6 +5,7 @@ import signal
 
 import pytest
 
+from support import modes
 from support.needs import need
 from support.program import wait_until
 from system.service.acting import start_actor
@@ -84,6 +85,17 @@ def test_a_program_without_a_name_takes_over_from_another(switch, own_actor, ip)
     end(switch, old)
     await_owner(switch, new)
     assert new("hear('localhost', 80)") == "new"
+
+
+@pytest.mark.parametrize("mode", modes.possible()[1:2] or modes.possible(), ids=str)
+def test_a_successor_that_is_not_dumpable_is_found_after_an_upgrade(switch, own_actor):
+    old, new = own_actor("web"), own_actor("web")
+    old("web = listen(80)")
+    hand(old, new)
+    switch.cli("up", "--upgrade")
+    assert new("ctypes.CDLL(None).prctl(4, 0)") == 0  # PR_SET_DUMPABLE
+    end(switch, old)
+    await_owner(switch, new)
 
 
 @one_mode

@@ -84,7 +84,7 @@ class Programs:
         #: Exited programs whose rows are still in the table.
         self._undeleted: list[ProgramEntry] = []
         self._worker_fds = WorkerFds(context)
-        self.takeovers = Takeovers(context, self._worker_fds, orphanage)
+        self.takeovers = Takeovers(context, self._worker_fds, orphanage, shutdown)
 
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
@@ -300,7 +300,7 @@ class Programs:
 
     def _remove(self, entries: list[ProgramEntry]) -> None:
         ended = [entry for entry in entries if self._registry.release(entry.number) is not None]
-        with suppress(lmdb.Error):  # the run directory is gone
+        with suppress(lmdb.Error):  # these programs must be removed in any case
             self.takeovers.on_exit(ended)
         for entry in ended:
             self._detach(entry)

@@ -50,6 +50,10 @@ class Shutdown:
         keeper_is_done = has_successor if self.is_upgrade else not self._keeper.is_starting
         return self.in_progress and not self._children.alive() and keeper_is_done
 
+    @property
+    def is_run_dir_lost(self) -> bool:
+        return self._run_dir_lost
+
     def on_run_dir_lost(self) -> None:
         if not self._run_dir_lost and not self.in_progress:
             log.error("%s was removed: the switch will stop when its last program exits", self._run_dir.control)

@@ -30,6 +30,7 @@ from appswitch.switch.supervisor import listener_sockets
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.listener_sockets import Holder
 from appswitch.switch.supervisor.orphanage import Orphanage
+from appswitch.switch.supervisor.shutdown import Shutdown
 from appswitch.switch.supervisor.worker_fds import WorkerFds
 from appswitch.table.store import Table
 from appswitch.trap import options, orphans, reserved_ports
@@ -42,7 +43,10 @@ _FIRST_DELAY, _MAX_DELAY = 0.02, 20.0
 
 
 class Takeovers:
-    def __init__(self, context: SupervisorContext, worker_fds: WorkerFds, orphanage: Orphanage) -> None:
+    def __init__(
+        self, context: SupervisorContext, worker_fds: WorkerFds, orphanage: Orphanage, shutdown: Shutdown
+    ) -> None:
+        self._shutdown = shutdown
         self._run_dir, self._registry, self._loop = context.run_dir, context.registry, context.loop
         self._children, self._workers = context.children, context.roles.workers
         self._worker_fds, self._orphans = worker_fds, orphanage
@@ -61,6 +65,8 @@ class Takeovers:
 
     def on_exit(self, ended: Sequence[ProgramEntry]) -> None:
         """Pass on the listeners that have outlived these programs. Call this before their rows are deleted."""
+        if self._shutdown.is_run_dir_lost:  # the table at its path may be another switch's
+            return
         with self._table() as table:
             owners = {row: entry for entry in ended for row in table.services(entry.number, TCP)}
             hooks = next((entry.fds["hooks"] for entry in ended if entry.fds.get("hooks")), [])
@@ -92,6 +98,8 @@ class Takeovers:
     def _hand_over(self, owner: ProgramEntry, others: Sequence[ProgramEntry]) -> None:
         """Move the listeners of a running program to those of `others` that have them, and publish them alike."""
         if not (others := [entry for entry in others if entry.identity.vip == owner.identity.vip]):
+            return
+        if self._shutdown.is_run_dir_lost:
             return
         with self._table() as table:
             others = [entry for entry in others if DRAIN not in table.marks.of(entry.number)]
@@ -168,7 +176,7 @@ class Takeovers:
 
     def _place_orphans(self, entries: Sequence[ProgramEntry]) -> None:
         """Settle the orphans that these programs have, and forget those that are closed."""
-        if not (rows := list(self._orphans.rows.values())):
+        if not (rows := list(self._orphans.rows.values())) or self._shutdown.is_run_dir_lost:
             return
         with self._table() as table:
             inodes = listener_sockets.inodes(rows, self._orphans.hooks())

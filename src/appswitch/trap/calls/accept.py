@@ -21,7 +21,7 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
-from appswitch.trap import sigpipe
+from appswitch.trap import foreign_listeners, sigpipe
 from appswitch.trap.bound_ports import allow_rebinding
 from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
 from appswitch.trap.link_local import encode_name
@@ -70,7 +70,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if flags & ~VALID_FLAGS:
             raise Failure(errno.EINVAL)
         if listener.program != program.number:
-            worker.listeners.check_foreign(program, listener)
+            foreign_listeners.check_accept(worker, program, listener)
         sigpipe.at_accept(worker, program, call, listener, flags)
         if listener.waiting:
             # A new call from this thread means that its parked one was interrupted.
