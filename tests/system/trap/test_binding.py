@@ -48,11 +48,13 @@ def test_connections_to_itself_are_listed(
 
 
 @pytest.mark.parametrize("options", [DEFAULT, UNIX, PTRACE])
+@pytest.mark.slow
 def test_bound_clients_are_as_natively(shared: Switch, compare: Callable[..., None], options: tuple[str, ...]) -> None:
     compare(shared, "binding.py", options=options)
 
 
 @pytest.mark.parametrize("options", [UNIX, TCP])
+@pytest.mark.slow
 def test_one_port_connects_to_several_programs(actor: Start, options: tuple[str, ...]) -> None:
     server, sibling, client = actor(ip=SERVER), actor(ip=CLIENT), actor(ip=CLIENT, options=options)
     client(HELPERS)
@@ -69,6 +71,7 @@ def test_one_port_connects_to_several_programs(actor: Start, options: tuple[str,
 
 
 @pytest.mark.parametrize("options", [UNIX, TCP])
+@pytest.mark.slow
 def test_a_client_that_is_bound_to_its_interface_reaches_other_programs(actor: Start, options: tuple[str, ...]) -> None:
     server, sibling, client = actor(ip=SERVER), actor(ip=CLIENT), actor(ip=CLIENT, options=options)
     server("listener = listen(80)")
@@ -93,6 +96,7 @@ def test_ports_can_be_bound_again_without_so_reuseaddr(actor: Start, options: tu
 
 
 @pytest.mark.parametrize("options", [DEFAULT, UNIX, PTRACE])
+@pytest.mark.slow
 def test_the_own_link_local_address_has_its_scope(actor: Start, options: tuple[str, ...]) -> None:
     program = actor(options=options)
     program(HELPERS)
@@ -102,6 +106,7 @@ def test_the_own_link_local_address_has_its_scope(actor: Start, options: tuple[s
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can add an address to a program's namespace")
+@pytest.mark.slow
 def test_added_link_local_addresses_have_their_scope(actor: Start) -> None:
     program = actor()
     program(HELPERS)

@@ -49,6 +49,7 @@ def test_scenes_over_tcp_are_as_natively(switch: Switch, compare: Callable[..., 
     assert counters(switch)["unix"] == 0
 
 
+@pytest.mark.slow
 def test_connections_to_oneself_wait_for_room_by_default(switch: Switch, compare: Callable[..., None]) -> None:
     for file in ("connecting.py", "interrupted.py") if switch.mode.has_unix_pairs else ():
         compare(switch, file, *OVER_TCP)
