@@ -108,7 +108,8 @@ def recover(listener: Listener) -> None:
     if listener.native < 0:
         return
     if state := _read_state(listener.cookie):
-        _, items, inherited, listener.holder, listener.replaced_cookie, *_ = state
+        _, items, inherited, holder, listener.replaced_cookie, *_ = state
+        listener.holder = listener.holder if listener.holder[0] else holder
         options, listener.inherited = dict(items), list(inherited)
     else:
         options = _changed_options(view(listener.native), listener.family)

@@ -1,10 +1,13 @@
 """Sockets keep their options and their pending connects when their worker is replaced."""
 
+import os
 import signal
 
 import pytest
 
-from system.service.killing import kill
+from appswitch.linux.arch import NR
+from support.program import wait_until
+from system.service.killing import kill, status
 
 _OPTIONS = """
 import socket as S
@@ -29,7 +32,7 @@ def replace_worker(switch, how):
     if how == "upgrade":
         switch.control("up", "--upgrade", status=0)
     else:
-        kill(switch, "worker-0", signal=getattr(signal, how))
+        kill(switch, "worker-0")
 
 
 @pytest.fixture
@@ -57,7 +60,7 @@ def test_sockets_keep_their_options(switch, pair):
     client("configured(late[0], COMMON); None")
     client("busy = socket()\nfor _ in range(4000): busy.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)")  # fills the log
 
-    for how in ("SIGKILL", "upgrade"):
+    for how in ("kill", "upgrade"):
         replace_worker(switch, how)
         assert client("differences(early, COMMON | RARE), differences(rare, RARE)") == [[], []]
         assert client("[differences(sock, COMMON) for sock in late]") == [[]] * 3
@@ -103,13 +106,12 @@ def test_connects_keep_waiting_for_room_during_an_upgrade(switch, pair):
 
 
 def test_a_timeout_does_not_restart_with_the_worker(switch, own_actor):
-    server = own_actor("timed")
-    server("l = listen(80); l.settimeout(None); l.setsockopt(SOL_SOCKET, SO_RCVTIMEO, struct.pack('qq', 2, 0))")
-    server.begin("outcome_of(lambda: l.accept())")
-    for _ in range(20):  # with a new timeout each time, it would never end
-        if not server.still_busy(1.0):
-            break
-        replace_worker(switch, "SIGTERM")
-    else:
-        pytest.fail("accept() has not timed out")
-    assert server.end() == "EAGAIN"
+    server, worker = own_actor("timed"), status(switch)[0]["worker-0"]
+    server("l = listen(80); l.settimeout(None); l.setsockopt(SOL_SOCKET, SO_RCVTIMEO, struct.pack('qq', 3, 0))")
+    server("seen = []; (t := threading.Thread(target=lambda: seen.append(outcome_of(l.accept)), daemon=True)).start()")
+    blocked = f"seen or open(f'/proc/self/task/{{t.native_id}}/syscall').read().startswith('{NR.accept4} ')"
+    wait_until(lambda: server(blocked), lambda: "accept() to begin")
+    server("l.getsockname()")  # calls are served in order, so accept() is parked now
+    server("l.setsockopt(SOL_SOCKET, SO_RCVTIMEO, struct.pack('qq', 9999, 0))")  # only for later calls
+    os.kill(worker, signal.SIGTERM)
+    assert server("t.join(TIMEOUT) or seen") == ["EAGAIN"]
