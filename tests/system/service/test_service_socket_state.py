@@ -32,7 +32,7 @@ def replace_worker(switch, how):
     if how == "upgrade":
         switch.control("up", "--upgrade", status=0)
     else:
-        kill(switch, "worker-0")
+        kill(switch, *(role for role in status(switch)[0] if role.startswith("worker")))
 
 
 @pytest.fixture
