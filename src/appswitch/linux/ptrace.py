@@ -10,7 +10,7 @@ from appswitch.linux.libc import last_error
 
 CONT, DETACH, SYSCALL = 7, 17, 24
 GETSIGINFO, GETREGSET, SETREGSET, SEIZE, INTERRUPT, LISTEN = 0x4202, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
-_GETSIGMASK, _SETSIGMASK = 0x420A, 0x420B
+_SETSIGINFO, _GETSIGMASK, _SETSIGMASK, _GET_SYSCALL_INFO = 0x4203, 0x420A, 0x420B, 0x420E
 O_TRACESYSGOOD, O_TRACEFORK, O_TRACEVFORK, O_TRACECLONE = 0x1, 0x2, 0x4, 0x8
 O_TRACEEXEC, O_TRACESECCOMP, O_EXITKILL = 0x10, 0x80, 0x100000
 #: The status of a stop is a signal number, with one of these events in its second byte.
@@ -50,6 +50,21 @@ def seccomp_data(tid: int) -> int | None:
     request(GETSIGINFO, tid, 0, ctypes.addressof(info))
     _, data, code = info[:3]  # si_signo, si_errno, si_code
     return data if code == _SYS_SECCOMP else None
+
+
+def saved_first_argument(tid: int) -> int:
+    """Return the kernel's copy of the first argument of a stopped thread's last system call (orig_x0 on aarch64).
+
+    The kernel reports it only for stops at a call's entry, which it recognises by their siginfo. /proc/PID/syscall
+    needs a call number, and setting one overwrites the copy on recent kernels.
+    """
+    own, as_entry = (ctypes.c_int * 32)(), (ctypes.c_int * 32)(signal.SIGTRAP, 0, signal.SIGTRAP | EVENT_SECCOMP << 8)
+    info = (ctypes.c_int64 * 5)()  # the start of struct ptrace_syscall_info, up to args[0]
+    request(GETSIGINFO, tid, 0, ctypes.addressof(own))
+    request(_SETSIGINFO, tid, 0, ctypes.addressof(as_entry))
+    request(_GET_SYSCALL_INFO, tid, ctypes.sizeof(info), ctypes.addressof(info))
+    request(_SETSIGINFO, tid, 0, ctypes.addressof(own))
+    return int(info[-1])
 
 
 def interrupt(tid: int) -> bool:

@@ -6,7 +6,7 @@ import ctypes
 from collections.abc import Collection, Sequence
 from typing import NamedTuple
 
-from appswitch.linux import arch, procfs, procmem, ptrace
+from appswitch.linux import arch, procmem, ptrace
 
 NO_CALL = -1
 _NT_PRSTATUS, _NT_ARM_SYSTEM_CALL = 1, 0x404
@@ -156,11 +156,7 @@ def _arm_first_argument(tid: int, call: Registers) -> int | None:
             return None
     except OSError:
         return None
-    # The kernel has a copy (orig_x0), which only /proc shows, and only while the thread has a call number.
-    _set_arm_call(tid, call.number)
-    shown = procfs.blocked_syscall(tid)
-    _set_arm_call(tid, NO_CALL)
-    return None if shown is None else ctypes.c_int64(shown.arguments[0]).value
+    return ptrace.saved_first_argument(tid)
 
 
 def _set_arm_call(tid: int, number: int) -> None:

@@ -51,6 +51,14 @@ def send_ignored(pid: int) -> None:
     await_sleep(pid)
 
 
+def send_until_exit(*children: Child) -> None:
+    """Send ignored signals, but only to a child that sleeps, so that a slow tracer can keep up."""
+    while {*(states := {child.pid: status(child.pid, "State") for child in children}).values()} != {"Z"}:
+        for pid in (pid for pid, state in states.items() if state == "S"):
+            os.kill(pid, signal.SIGWINCH)
+        time.sleep(0.02)
+
+
 def start(call: Callable[[], object]) -> Child:
     """Start a child that makes the call, and return once it sleeps in it."""
     ignore()
@@ -130,10 +138,7 @@ def timeouts_expire_under_ignored_signals() -> object:
 
     kept: list[object] = []
     children = {name: Child(partial(timed, call)) for name, call in waits(SHORT, kept).items()}
-    while running := [child.pid for child in children.values() if status(child.pid, "State") != "Z"]:
-        for pid in running:
-            os.kill(pid, signal.SIGWINCH)
-        time.sleep(0.02)
+    send_until_exit(*children.values())
     return {name: child.answer() for name, child in children.items()}
 
 
@@ -272,9 +277,7 @@ def partial_transfers_that_end() -> object:
         results.append(child.answer())
     accepted.send(b"abc")
     child = Child(lambda: raw("recv", with_timeout(client, SHORT).fileno(), BUFFER, 9, socket.MSG_WAITALL))
-    while status(child.pid, "State") != "Z":
-        os.kill(child.pid, signal.SIGWINCH)
-        time.sleep(0.02)
+    send_until_exit(child)
     return results, child.answer()
 
 
