@@ -213,6 +213,12 @@ INLINE int redirect(struct bpf_sock_addr *call, struct address to, __u32 *real)
         return refuse(error);
     }
     choose_source(identity, end);
+    if (end->bound) {
+        struct connection connection = connection_of(end);
+
+        if (map_lookup_elem(&connections, &connection))
+            return refuse(EADDRNOTAVAIL);
+    }
     if (*real)
         call->user_port = swap16(end->real_port);
     return PASS;

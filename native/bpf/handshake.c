@@ -31,7 +31,7 @@ INLINE struct caller caller_of(struct bpf_sock_ops *event, struct end *end)
 /* Runs when the socket has its port, before the SYN is sent. A local gate learns of the client through a map. */
 INLINE void on_connect(struct bpf_sock_ops *event, struct end *end)
 {
-    if (!end->bound)
+    if (!end->bound || !end->local.port) /* IP_BIND_ADDRESS_NO_PORT binds only the address */
         end->local.port = event->local_port;
     set_callbacks(event, end->path == REMOTE ? OUR_CALLBACKS : BPF_SOCK_OPS_STATE_CB_FLAG);
     if (end->path == LOCAL || end->path == FALLBACK) {
@@ -78,6 +78,27 @@ INLINE void finish(struct bpf_sock_ops *event, struct end *end, int error)
         change_timeout(event, CONNECT_TIMEOUT_MS, 0);
     if (end->program && end->path != FALLBACK) /* the worker records those */
         count_flow(end, error);
+}
+
+INLINE void on_connected(struct bpf_sock_ops *event, struct end *end)
+{
+    struct connection connection = connection_of(end);
+    bool exists = true;
+
+    finish(event, end, 0);
+    if (end->bound && !map_update_elem(&connections, &connection, &exists, BPF_NOEXIST))
+        set_callbacks(event, BPF_SOCK_OPS_STATE_CB_FLAG);
+}
+
+/* Free a bound client's addresses when its own side has ended. */
+INLINE void on_client_state(struct bpf_sock_ops *event, struct end *end)
+{
+    struct connection connection = connection_of(end);
+
+    if (event->args[1] == BPF_TCP_CLOSE_WAIT)
+        return;
+    set_callbacks(event, 0);
+    map_delete_elem(&connections, &connection);
 }
 
 /* Return whether the program gave up a connect before the backend had a fair chance, which is until the first
@@ -148,7 +169,7 @@ SECTION("sockops") int handshake(struct bpf_sock_ops *event)
     if (op == BPF_SOCK_OPS_TCP_CONNECT_CB)
         on_connect(event, end);
     else if (op == BPF_SOCK_OPS_ACTIVE_ESTABLISHED_CB)
-        finish(event, end, 0);
+        on_connected(event, end);
     else if (op == BPF_SOCK_OPS_PASSIVE_ESTABLISHED_CB)
         on_accept(event, sock, end);
     else if (op == BPF_SOCK_OPS_TCP_LISTEN_CB)
@@ -157,6 +178,8 @@ SECTION("sockops") int handshake(struct bpf_sock_ops *event)
         on_connect_failed(event, end);
     else if (op == BPF_SOCK_OPS_STATE_CB && event->args[0] == BPF_TCP_LISTEN)
         close_gate(end);
+    else if (op == BPF_SOCK_OPS_STATE_CB && end->role == CLIENT && event->args[0] != BPF_TCP_SYN_SENT)
+        on_client_state(event, end);
     else if (op == BPF_SOCK_OPS_HDR_OPT_LEN_CB && end->path == REMOTE && event->skb_tcp_flags & SYN)
         reserve_hdr_opt(event, sizeof(struct option), 0);
     else if (op == BPF_SOCK_OPS_WRITE_HDR_OPT_CB && end->path == REMOTE && event->skb_tcp_flags & SYN)

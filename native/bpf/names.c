@@ -1,6 +1,8 @@
 /* Makes getsockname(), getpeername() and accept() report virtual addresses, and keeps bind() off the host's ports. */
 #include "shared.h"
 
+enum { INET = 2 };
+
 /* Return the virtual address to report, or NULL if the kernel's own answer is correct. */
 INLINE struct endpoint *name_of(struct bpf_sock_addr *call, bool of_peer)
 {
@@ -8,6 +10,8 @@ INLINE struct endpoint *name_of(struct bpf_sock_addr *call, bool of_peer)
 
     if (!end || end->role == PREPARING || (end->role == FRESH && !end->bound))
         return NULL;
+    if (end->role == CLIENT && end->bound != BOUND_ADDRESS && !call->sk->dst_port) /* it is disconnected */
+        end->local.address = call->sk->family == INET ? mapped(0) : (struct address){};
     return of_peer ? &end->peer : &end->local;
 }
 

@@ -116,6 +116,12 @@ struct arrival {
     __u16 path, seen;
 };
 
+/* A connection of a bound socket. Its real port differs, so the kernel would not notice a duplicate. */
+struct connection {
+    struct endpoint local, peer;
+    __u32 program;
+};
+
 struct flow {
     struct address address;
     __u64 backend;
@@ -124,7 +130,8 @@ struct flow {
 };
 
 /* The loader replaces each of these symbols with the map of that name. */
-extern char identities, settings, ends, programs, turns, backends, gates, arrivals, used_macs, flows, bell, listeners;
+extern char identities, settings, ends, programs, turns, backends, gates, arrivals, used_macs, flows, bell, listeners,
+    connections;
 
 #define HELPER(name, result, ...) static result (*const name)(__VA_ARGS__) = (void *)BPF_FUNC_##name
 HELPER(map_lookup_elem, void *, void *map, const void *key);
@@ -193,6 +200,11 @@ INLINE struct settings *valid_settings(void)
     struct settings *found = map_lookup_elem(&settings, &zero);
 
     return found && ktime_get_ns() < found->valid_until ? found : NULL;
+}
+
+INLINE struct connection connection_of(const struct end *end)
+{
+    return (struct connection){end->local, end->peer, end->program};
 }
 
 /* Wake the process that reads the maps. */

@@ -55,7 +55,7 @@ class HookConflict(OSError):
 def load(running: Sequence[int] = ()) -> list[int]:
     """Return new descriptors of the maps and programs, for `Hooks`. Raises OSError on failure.
 
-    `running` is the set that is in use, if any. A released version's set lacks a map: only its maps are shared.
+    `running` is the set that is in use, if any. A released version's set is shorter: only its maps are shared.
     """
     if len(running) == len(layout.MAPS) + len(_PROGRAMS):
         return list(map(os.dup, running))
@@ -100,6 +100,8 @@ class Hooks:
         self.ends, self.arrivals, self.flows, self.bell = maps["ends"], maps["arrivals"], maps["flows"], maps["bell"]
         self._identities, self.gate_map = maps["identities"], maps["gates"]
         self._listeners = maps.get("listeners")
+        #: Whether connect() can choose the port of a socket that is bound to an address. Released hooks cannot.
+        self.can_defer_port = "connections" in maps
         self._program_fds = dict(zip(_PROGRAMS, fds[len(maps) :], strict=True))
 
     def attach(self, cgroup: int, number: int, who: Identity, fallback: _socket.socket) -> None:

@@ -44,7 +44,7 @@ from appswitch.trap.idle import IdleReport
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.inbound.opened_arrivals import OpenedPorts
 from appswitch.trap.inbound.published_arrivals import PublishedPorts
-from appswitch.trap.kernel import bound_ports, inbound
+from appswitch.trap.kernel import bound_sockets, inbound
 from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
@@ -274,8 +274,8 @@ class WorkerLoop:
         self._recover_ends(program, stored)
         self._call_state.restore(program)
         undelivered = handover.take(self._supervisor, stored)
-        if fds := stored.pop(bound_ports.key_of(program.number), None):
-            self._kernel.bound_ports[program.number].resume(*fds)
+        if fds := stored.pop(bound_sockets.key_of(program.number), None):
+            self._kernel.bound_sockets[program.number].resume(*fds)
         self._recover_listeners(program, stored)
         self._worker.retag(program, program.identity.tags)  # the previous worker may have missed new tags
         self._events.guard(detached_route.recover, self._worker, program, self._placeholders)

@@ -1,8 +1,10 @@
 """bind() under the kernel generator, whose TCP sockets are not really bound to their addresses."""
 
+import json
 import os
 import signal
 from contextlib import closing
+from pathlib import Path
 
 import pytest
 
@@ -43,6 +45,10 @@ with socket() as first, new("", SO_REUSEADDR) as second:
 with socket() as free:
     free.setsockopt(IPPROTO_IP, 15, 1)
     seen["IP_FREEBIND"] = attempt(free.bind, ("10.99.0.1", 80))
+with socket() as late, create_server(("127.0.0.1", 0)) as server:
+    late.setsockopt(IPPROTO_IP, 24, 1)
+    late.bind(("127.0.0.2", 0))
+    seen["no port"] = [late.getsockname(), late.connect(server.getsockname()), late.getsockname()[1] > 0]
 print(json.dumps(seen, indent=0))
 """
 
@@ -59,6 +65,23 @@ def test_ports_conflict_as_natively(pair, kernel_on):
     program = kernel_on(pair[0])
     command = [program("sys.executable"), "-c", _CONFLICTS]
     assert program(f"subprocess.check_output({command}, text=True)") == pair[0].namespace.do(*command)
+
+
+@pytest.mark.parametrize("file", ["binding.py", "listed.py"])
+def test_scenes_are_as_natively(pair, kernel_on, file):
+    program = kernel_on(pair[0])
+    command = [program("sys.executable"), str(Path(__file__).parents[1] / "trap/scenes" / file)]
+    natively = pair[0].namespace.do("unshare", "-n", "sh", "-c", 'ip link set lo up && exec "$@"', "-", *command)
+    assert json.loads(program(f"subprocess.check_output({command}, text=True)")) == json.loads(natively)
+
+
+def test_the_addresses_of_a_closed_connection_are_free(pair, kernel_on):
+    program = kernel_on(pair[0])
+    program("web = listen(80)")
+    for ending in ("sock.close()", "take(web)[0].close(); sock.recv(1); sock.close()", "sock.close()"):
+        program("sock = call('127.0.0.1', 80, bind=('', 4000))")
+        program(ending)
+        program("web.close(); web = listen(80)")
 
 
 def test_a_port_is_reserved_until_the_last_descriptor_is_closed(pair, kernel_on):

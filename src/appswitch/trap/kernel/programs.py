@@ -31,7 +31,7 @@ from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
-from appswitch.trap.kernel.bound_ports import BoundPorts, new_twin, twin_address
+from appswitch.trap.kernel.bound_sockets import BoundSockets, new_twin, twin_address
 from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.kernel.tcp_tables import TcpTables
@@ -59,7 +59,7 @@ class KernelCalls:
         self._host = procfs.network_namespace(os.getpid())
         self._hooks: dict[int, Hooks] = {}
         self._ports: dict[int, FallbackPort] = {}
-        self.bound_ports: dict[int, BoundPorts] = {}
+        self.bound_sockets: dict[int, BoundSockets] = {}
         self._tcp_tables = TcpTables(worker)
         #: The listeners by real port.
         self._servers: dict[int, KernelListener] = {}
@@ -75,7 +75,7 @@ class KernelCalls:
         """Start serving a program. Takes ownership of the descriptors."""
         hooks = self._hooks[program.number] = Hooks(fds)
         self._ports[program.number] = FallbackPort(self._worker, program, hooks, fallback)
-        self.bound_ports[program.number] = BoundPorts(program, hooks, self._supervisor)
+        self.bound_sockets[program.number] = BoundSockets(program, hooks, self._supervisor)
         self._tcp_tables.add(program.number, hooks, tcp_tables)
         self._worker.compiled_maps.watch()
 
@@ -109,7 +109,7 @@ class KernelCalls:
                     # The supervisor has closed its copies, unless it keeps the listener for a later program.
                     self._servers.pop(server.port).close(shut_down=False)
             self._ports.pop(program.number).close()
-            self.bound_ports.pop(program.number).close()
+            self.bound_sockets.pop(program.number).close()
             self._tcp_tables.remove(program.number)
             for fd in hooks.fds:
                 os.close(fd)
@@ -162,27 +162,29 @@ class KernelCalls:
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         raw, state = read_address(program, call), hooks.state(sock)
-        wanted_port, bound_ports = int.from_bytes(raw[2:4]), self.bound_ports[program.number]
+        wanted_port, bound_sockets = int.from_bytes(raw[2:4]), self.bound_sockets[program.number]
         if self._waits_for_port(program, call, wanted_port):
             return
         with closing(new_twin(program, sock, state)) as twin:
             if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
                 code = raw_bind(twin.fileno(), raw)  # the kernel checks the address first, and the port last
                 raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)
-            with bound_ports.occupied(wanted_port):
+            with bound_sockets.occupied(wanted_port):
                 self._bind_twin(program, twin, raw)
             address, port = name_of(twin)
         bound = layout.BOUND_PORT if is_any(address) else layout.BOUND_ADDRESS
         new_state = state._replace(local=address, local_port=port, bound=bound)
         if wanted_port or not sock.getsockopt(socket.IPPROTO_IP, _IP_BIND_ADDRESS_NO_PORT):
-            bound_ports.add(call, sock, new_state)
+            bound_sockets.add(call, sock, new_state)
+        elif hooks.can_defer_port:
+            new_state = new_state._replace(local_port=0)
         hooks.set_state(sock, new_state)
         if not program.reply(call):
             hooks.set_state(sock, state)  # the call was interrupted, and will be restarted
 
     def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):
-            bind_ephemeral(self._worker, program, twin, raw, self.bound_ports[program.number])
+            bind_ephemeral(self._worker, program, twin, raw, self.bound_sockets[program.number])
         else:
             call_libc("bind", twin.fileno(), raw, len(raw))
 
@@ -210,8 +212,10 @@ class KernelCalls:
             raise Failure(errno.EINVAL)
         worker.listeners.check_limit(program)
         with closing(new_twin(program, sock, state)) as twin:
-            name = (state.local, state.local_port) if state.bound else (ANY4 if twin.family == AF_INET else ANY, 0)
-            self._bind_twin(program, twin, twin_address(program, twin, *name))
+            has_address = state.bound == layout.BOUND_ADDRESS or (state.bound and state.role != layout.CLIENT)
+            address = state.local if has_address else ANY4 if twin.family == AF_INET else ANY
+            port = state.local_port if state.bound else 0
+            self._bind_twin(program, twin, twin_address(program, twin, address, port))
             listen.listen_natively(twin, 1)
             self._open(program, sock, hooks, twin, backlog)
         worker.compiled_maps.reply_when_current(program, call)

@@ -54,7 +54,7 @@ class _Reservation(NamedTuple):
         return cls(data >> 32, data >> 16 & 0xFFFF, data & 0xFFFF)
 
 
-class BoundPorts:
+class BoundSockets:
     """One program's bound sockets. `port in` tests whether an open one has that port."""
 
     def __init__(self, program: TrappedProgram, hooks: Hooks, supervisor: SupervisorLink) -> None:
