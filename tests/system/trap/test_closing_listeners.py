@@ -1,8 +1,10 @@
 """Cases of a closing listener that no program can bring about on demand."""
 
 import socket
+from contextlib import nullcontext
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -10,6 +12,7 @@ from appswitch.model.address import ANY4, LOOPBACK4, pack
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer import handoff
+from appswitch.switch.supervisor import listener_sockets, takeover
 from appswitch.table.ends import REMOTE, UNIX
 from appswitch.trap.calls import connect
 from appswitch.trap.inbound import lingering, successors
@@ -56,3 +59,23 @@ def test_ports_linger_in_limited_numbers_and_for_a_limited_time(monkeypatch):
     monkeypatch.setattr(lingering, "time", SimpleNamespace(monotonic=lambda: float("inf")))
     ports.close_unneeded()
     assert closed == list(range(lingering.MAX_PORTS + 1))
+
+
+def test_a_successor_that_becomes_a_daemon_during_the_search_is_found(monkeypatch):
+    """Otherwise the listener would be an orphan, and refuse clients until the next search."""
+    found, orphanage = iter([[], ["the daemon"]]), MagicMock()
+    monkeypatch.setattr(listener_sockets, "inodes", lambda *_: {OLD.cookie: 7})
+    monkeypatch.setattr(listener_sockets, "holders", lambda inodes, _: {inode: next(found) for inode in inodes})
+    supervisor = takeover.Takeovers(MagicMock(), MagicMock(), orphanage, SimpleNamespace(is_run_dir_lost=False))
+    supervisor._table = lambda: nullcontext(SimpleNamespace(services=lambda *_: [OLD]))
+    supervisor._settle = lambda row, holders, *_: bool(holders)
+    supervisor.on_exit([MagicMock()])
+    orphanage.add.assert_not_called()
+
+
+def test_a_daemon_gets_the_listener_while_its_parent_is_exiting(monkeypatch):
+    monkeypatch.setattr(takeover, "_choose", lambda row, holders, table: next(iter(holders), None))
+    monkeypatch.setattr(takeover.published_ports, "has_exited", lambda _: False)
+    parent, daemon, give = MagicMock(), MagicMock(), MagicMock(side_effect=[ProcessLookupError, None])
+    assert takeover.Takeovers._settle(None, OLD, [parent, daemon], None, give)
+    give.assert_called_with(OLD, daemon)

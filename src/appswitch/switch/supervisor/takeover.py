@@ -40,6 +40,8 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Receiving a socket raises no event, so it is looked for again. The delay doubles between these numbers of seconds.
 _FIRST_DELAY, _MAX_DELAY = 0.02, 20.0
+#: A search misses a successor whose process forks and exits meanwhile, as a daemon's does up to twice.
+_SEARCHES = 3
 
 
 class Takeovers:
@@ -75,11 +77,15 @@ class Takeovers:
             # Usually the process is just closing them, so only possible successors are searched now. But the accept()
             # of a listener with hooks is not trapped, so a program of another identity must be found at once.
             entries = self._registry.attached() if hooks else self._possible_successors(rows)
-            holders = listener_sockets.holders(inodes.values(), entries)
+            for _ in range(_SEARCHES):
+                holders = listener_sockets.holders([inodes[row.cookie] for row in rows], entries)
+                for row in rows.copy():
+                    if self._settle(row, holders[inodes[row.cookie]], table, partial(self._move, table, owners[row])):
+                        rows.remove(row)
+                entries = self._possible_successors(rows)
             for row in rows:
-                if not self._settle(row, holders[inodes[row.cookie]], table, partial(self._move, table, owners[row])):
-                    self._orphans.add(row, self._worker_fds.items(owners[row].worker, _keys(row)), hooks)
-                    self._poll_soon()
+                self._orphans.add(row, self._worker_fds.items(owners[row].worker, _keys(row)), hooks)
+                self._poll_soon()
 
     def on_drain(self, drained: Sequence[ProgramEntry]) -> None:
         """Pass on the listeners that these programs share with others, so that their drain does not close them."""
@@ -109,8 +115,7 @@ class Takeovers:
             for row in rows:
                 ports, found = owner.options.host_ports(row.port), holders.get(inodes.get(row.cookie, 0), [])
                 found = [holder for holder in found if holder.entry.options.host_ports(row.port) >= ports]
-                if successor := _choose(row, found, table):
-                    self._move(table, owner, row, successor)
+                _give_to_one(row, found, table, partial(self._move, table, owner))
 
     def _possible_successors(self, rows: Sequence[Service]) -> list[ProgramEntry]:
         return [entry for entry in self._registry.attached() if any(may_take_over(entry.identity, row) for row in rows)]
@@ -120,10 +125,10 @@ class Takeovers:
     ) -> bool:
         """Give a listener whose program has exited to a successor, or shut it down. Return False if nobody has it."""
         holders = [holder for holder in holders if not published_ports.has_exited(holder.entry)]
+        if _choose(row, holders, table):
+            return _give_to_one(row, holders, table, give)
         try:
-            if successor := _choose(row, holders, table):
-                give(row, successor)
-            elif holders:
+            if holders:
                 _revoke(row, holders[0])
         except ProcessLookupError:  # the holder has closed it meanwhile
             return False
@@ -218,6 +223,16 @@ def _choose(row: Service, holders: list[Holder], table: Table) -> Holder | None:
         and (holder.entry.options.generator == options.KERNEL) == (row.transport == KERNEL_LISTENER)
     )
     return max(suitable, key=lambda it: (DRAIN not in table.marks.of(it.entry.number), it.entry.number), default=None)
+
+
+def _give_to_one(row: Service, holders: list[Holder], table: Table, give: Callable[[Service, Holder], None]) -> bool:
+    """Give a listener to the best holder that still has it. A process that is exiting is listed, but has lost it."""
+    while successor := _choose(row, holders, table):
+        with suppress(ProcessLookupError):
+            give(row, successor)
+            return True
+        holders = [holder for holder in holders if holder is not successor]
+    return False
 
 
 def _revoke(row: Service, holder: Holder) -> None:
