@@ -34,15 +34,15 @@ class Suite(ABC):
         return CACHE / self.name
 
     def install(self) -> None:
-        """Fetch and build the tests, unless the cache has them."""
-        complete = self.folder / "complete"
-        if complete.exists():
+        """Fetch and build the tests, unless the cache has them from the same install.sh."""
+        script, stamp = _HERE / "install.sh", self.folder / "installed-by"
+        if stamp.exists() and stamp.read_text() == script.read_text():
             return
         print(f"Installing the tests of {self.name} into {self.folder}", flush=True)
         shutil.rmtree(self.folder, ignore_errors=True)
         self.folder.mkdir(parents=True)
-        subprocess.run([_HERE / "install.sh", self.name, self.folder, sys.executable], check=True)
-        complete.touch()
+        subprocess.run([script, self.name, self.folder, sys.executable], check=True)
+        stamp.write_text(script.read_text())
 
     def heading(self) -> str:
         """Return the name of the suite's row in the table."""
@@ -76,9 +76,8 @@ class Libuv(CommandSuite):
     name = "libuv"
     title = "libuv {}: TCP, UDP, poll, IPC"
     wanted = r"tcp|udp|^(poll|ipc|connect|shutdown|socket)|_(accept|listen)$|emfile|(read|writ)able|callback_stack"
-    # The tests of pipes share fixed paths in /tmp with the other lanes.
     left_out = r"multicast|^tcp_(close_while_connecting|connect_timeout|connect6_link_local)|^udp_(connect|send_hang)"
-    left_out += r"|pipe|udp_send_unix|^(spawn|fs)_"
+    left_out += r"|pipe|^(spawn|fs)_"
     at_once = 1  # All tests use the same ports.
 
     def command(self, test: str, index: int) -> Command:

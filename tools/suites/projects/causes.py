@@ -18,7 +18,11 @@ CAUSES = (
     Cause(
         "The first write to a closed [Unix pair](transparency.md#unix-sockets-in-place-of-tcp) gives `EPIPE`",
         ("unix",),
-        ("tcp_read_stop_start",),
+        (
+            "tcp_read_stop_start",
+            "parallel/test-http-conn-reset.js",
+            "parallel/test-net-server-max-connections-close-makes-more-available.js",
+        ),
     ),
     Cause(
         "`connect()` and `accept()` need [spare descriptors](generators.md#what-a-traced-program-can-notice)",

@@ -22,6 +22,7 @@ unpack_source() {
 case $1 in
   libuv)
     unpack_source libuv1 trixie
+    sed -i 's|/tmp/uv-test-sock|uv-test-sock|' test/task.h  # Lanes run at once, so they must not share these paths.
     cmake -B build -DBUILD_TESTING=ON >/dev/null
     cmake --build build --target uv_run_tests_a --parallel "$(nproc)" >/dev/null
     UV_RUN_AS_ROOT=1 build/uv_run_tests_a --list | cut -d ' ' -f 1 >names
