@@ -302,6 +302,8 @@ class _Inside:
             sock = socket.socket()
             with contextlib.suppress(OSError):
                 if kind == "bound" or self._first:
+                    # This bind() is not trapped, and the previous program's connections may be in TIME_WAIT.
+                    sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, self._first)
                     sock.bind(("0.0.0.0", 80 if self._first else 0))
                     self._first = False
             sock.setblocking(kind != "nonblocking")
