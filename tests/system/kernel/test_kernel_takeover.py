@@ -36,6 +36,19 @@ def echo(namespace, address, port):
         return sock.recv(5)
 
 
+def worker_of(host, actor):
+    with closing(Table(str(host.run_dir / "table"), readonly=True)) as table:
+        return table.program(number_of(host, actor))["worker"]
+
+
+def copy_of_listener(host, actor, name):
+    """Receive the actor's listener `web`, as a descriptor store does."""
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as store:
+        store.bind(path := str(host.work / name))
+        actor(f"out = socket(AF_UNIX, SOCK_DGRAM); out.connect({path!r}); send_fds(out, [b'.'], [web.fileno()])")
+        return socket.recv_fds(store, 1, 1)[1][0]
+
+
 def restart(host, role):
     pid = host.role(role)
     os.kill(pid, signal.SIGTERM if role.startswith("worker") else signal.SIGKILL)
@@ -72,8 +85,7 @@ def test_a_chain_of_handovers_fails_no_client_and_leaks_nothing(pair, actor_on, 
         for client in clients:
             client("before = sum(calling.seen.values())\nwhile sum(calling.seen.values()) == before: time.sleep(0.005)")
         new("stop()")
-        with closing(Table(str(one.run_dir / "table"), readonly=True)) as table:
-            workers.add(table.program(number_of(one, new))["worker"])
+        workers.add(worker_of(one, new))
         if index == 1:
             before = resources(one)
         old = new
@@ -129,11 +141,8 @@ def test_a_listener_returns_from_a_descriptor_store(pair, actor_on, actor_file, 
     one, two = pair
     name, options = f"kept-{generator}", ["--generator", generator]
     old, client = actor_on(one, name, options=options), actor_on(two)
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as store:
-        store.bind(path := str(one.work / name))
-        old(f"web = listen(80); out = socket(AF_UNIX, SOCK_DGRAM); out.connect({path!r})")
-        old("send_fds(out, [b'.'], [web.fileno()])")
-        [fd] = socket.recv_fds(store, 1, 1)[1]
+    old("web = listen(80)")
+    fd = copy_of_listener(one, old, name)
     two.wait_service(name, 80)
     client(f"queued = call({name!r}, 80); queued.send(b'queued')")
     old("select.select([web], [], [], TIMEOUT)")
@@ -152,6 +161,33 @@ def test_a_listener_returns_from_a_descriptor_store(pair, actor_on, actor_file, 
         assert client(f"sock = call({name!r}, 80); sock.send(b'!')") or client("sock.recv(1).decode()") == "!"
         assert new("web.getsockname()") == ["0.0.0.0", 80]
     wait_until(lambda: not list(one.run_dir.glob("state/orphan-*")), lambda: "the removal of the orphan's files")
+    assert "cannot reach the supervisor" not in one.cli("logs")
+
+
+@pytest.mark.parametrize("generator", ["seccomp", "kernel"])
+def test_an_orphan_returns_to_a_worker_that_had_passed_it_on(pair, actor_on, actor_file, python, generator):
+    """That worker still has a record of the listener, from before its port for other hosts was closed."""
+    one, two = pair
+    name, options = f"back-{generator}", ["--generator", generator]
+    wait_until(lambda: not one.ask("ps"), lambda: "the end of earlier programs, which affect the choice of workers")
+    first = actor_on(one, name, options=options)
+    first("web = listen(80)")
+    worker, second = worker_of(one, first), actor_on(one, name, options=options)
+    assert worker_of(one, second) != worker
+    fd = copy_of_listener(one, first, name)
+    hand(first, second)
+    end(one, first)
+    await_owner(one, second)
+    end(one, second)
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
+    with closing(Actor(one.run([python, "-S", actor_file], name=name, options=options, pass_fds=[fd], **pipes))) as new:
+        os.close(fd)
+        new(f"web = socket(fileno={fd}); greet(web, 'back')")
+        await_owner(one, new)
+        assert worker_of(one, new) == worker
+        client = actor_on(two)
+        wait_until(lambda: client(f"outcome({name!r}, 80)") == "back", lambda: str(two.services(name)))
+    assert "cannot reach the supervisor" not in one.cli("logs")
 
 
 def test_connections_from_the_time_of_the_handover_are_the_successors(pair, actor_on):

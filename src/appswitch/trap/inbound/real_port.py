@@ -74,6 +74,8 @@ class RealPorts:
         if stored:
             listener.real_port_fd, memory = stored
             listener.windows = PersistentWindows(memory)
+        else:
+            _forget_windows(listener)  # `release` leaves them, if this worker has had the listener before
 
     def resume(self, listener: Listener) -> None:
         """Watch an inherited port, or reopen it if other hosts can no longer reach it there."""
