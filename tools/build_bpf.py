@@ -9,8 +9,9 @@ import subprocess
 import sysconfig
 from pathlib import Path
 
+from appswitch.kernel import objects
+
 _ROOT = Path(__file__).parents[1]
-_SOURCES = _ROOT / "native/bpf"
 _FLAGS = ("-target", "bpfel", "-std=gnu11", "-O2", "-ffreestanding", "-fno-stack-protector", "-Wall", "-Wextra")
 
 
@@ -21,12 +22,15 @@ def build(package_root: Path = _ROOT / "src") -> None:
     folder = package_root / "appswitch/kernel/bin"
     folder.mkdir(parents=True, exist_ok=True)
     headers = f"/usr/include/{sysconfig.get_config_var('MULTIARCH')}"  # Debian keeps <asm/...> there
-    for source in _SOURCES.glob("*.c"):
-        target = folder / f"{source.stem}.o"
-        changed = max(path.stat().st_mtime for path in (source, *_SOURCES.glob("*.h")))
-        if not target.exists() or target.stat().st_mtime < changed:
+    mark, sources = objects.mark(), {folder / f"{path.stem}.o": path for path in objects.SOURCES.glob("*.c")}
+    for leftover in set(folder.glob("*.o")) - sources.keys():
+        leftover.unlink()
+    for target, source in sources.items():
+        if not target.exists() or mark.encode() not in target.read_bytes():
             new = target.with_suffix(".new")
-            subprocess.run([clang, *_FLAGS, "-idirafter", headers, "-c", "-o", new, source], check=True)
+            subprocess.run(
+                [clang, *_FLAGS, f'-DMARK="{mark}"', "-idirafter", headers, "-c", "-o", new, source], check=True
+            )
             new.replace(target)
 
 

@@ -13,6 +13,9 @@
 #define INLINE static inline __attribute__((always_inline))
 #define swap16 __builtin_bswap16 /* both supported architectures are little-endian */
 
+/* Names the sources of this object file (kernel/objects.py). The build defines MARK. */
+static const char mark[] __attribute__((section(".sources"), used)) = MARK;
+
 #define MAPPED 0xffff0000
 #define LOOPBACK4 0x0100007f
 #define LOOPBACK6 0x01000000

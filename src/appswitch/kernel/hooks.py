@@ -13,9 +13,8 @@ import os
 import socket
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack, suppress
-from pathlib import Path
 
-from appswitch.kernel import layout
+from appswitch.kernel import layout, objects
 from appswitch.kernel.layout import U32, U64, Gate, SocketState
 from appswitch.linux import libc
 from appswitch.linux.bpf import foreign_hooks, loader
@@ -25,9 +24,6 @@ from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
 from appswitch.model.identity import Identity
 
 log = logging.getLogger("appswitch.worker")
-
-OBJECT_DIRECTORY = Path(__file__).with_name("bin")
-NOT_BUILT = "its BPF programs are not built: install a package of AppSwitch, or run `make bpf`"
 
 _SOCK_OPS, _SOCK_ADDR, _REUSEPORT, _SOCKOPT = 13, 18, 21, 25
 _ATTACH_REUSEPORT_EBPF = 52
@@ -59,9 +55,7 @@ def load(running: Sequence[int] = ()) -> list[int]:
     """
     if len(running) == len(layout.MAPS) + len(_PROGRAMS):
         return list(map(os.dup, running))
-    objects = [path.read_bytes() for path in OBJECT_DIRECTORY.glob("*.o")]
-    if not objects:
-        raise OSError(errno.ENOENT, NOT_BUILT)
+    files = objects.read()
     with ExitStack() as on_failure:
 
         def close_on_failure(fd: int) -> int:
@@ -79,7 +73,7 @@ def load(running: Sequence[int] = ()) -> list[int]:
                 for name, spec in layout.MAPS.items()
                 if name not in maps
             }
-        code = {name: text for elf in objects for name, text in loader.read_object(elf, maps).items()}
+        code = {name: text for elf in files for name, text in loader.read_object(elf, maps).items()}
         programs = [
             close_on_failure(loader.load(f"as_{name}", code[name], *types, explain=True))
             for name, types in _PROGRAMS.items()

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.kernel import hooks
+from appswitch.kernel import objects
 from appswitch.linux import control_groups
 from support.program import wait_until
 
@@ -17,7 +17,7 @@ KERNEL = ("--generator", "kernel")
 def need_hooks():
     if os.geteuid() != 0 or control_groups.own() is None:
         pytest.skip("the kernel generator needs root and cgroup2")
-    if not any(hooks.OBJECT_DIRECTORY.glob("*.o")):
+    if not any(objects.DIRECTORY.glob("*.o")):
         pytest.skip("the kernel generator is not built: run `make bpf`")
 
 
