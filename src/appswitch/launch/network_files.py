@@ -26,11 +26,13 @@ def install(private_dir: str) -> None:
     `private_dir` is an empty file system of this mount namespace. Raises OSError.
     """
     if os.path.isdir(_MOUNT_POINT):  # a unit with ProcSubset=pid has neither this nor /proc/net
-        # A user namespace may mount a new procfs, as sandboxes do, only if an uncovered one exists.
-        os.mkdir(f"{private_dir}/proc")
-        namespace.mount_tree(f"{private_dir}/proc", "/proc")
+        _keep_uncovered("/proc", private_dir)
         _install_proc()
-    os.mkdir(sysfs := f"{private_dir}/sys")
+    if os.path.isdir("/sys/class"):
+        _keep_uncovered("/sys", private_dir)
+        with suppress(OSError):  # runtimes search the mount table for their control group, and should find it once
+            namespace.unmount(f"{private_dir}/sys/fs/cgroup")
+    os.mkdir(sysfs := f"{private_dir}/own-sys")
     with namespace.temporary_sysfs(sysfs):
         for directory in _SYSFS_DIRECTORIES:
             with suppress(FileNotFoundError):
@@ -50,6 +52,12 @@ def open_tcp_tables(root: str) -> list[int]:
                     break
                 fds.append(os.dup(fd))
     return fds
+
+
+def _keep_uncovered(directory: str, private_dir: str) -> None:
+    """Copy a mount. A sandbox's user namespace may mount a new procfs or sysfs only if an uncovered one exists."""
+    os.mkdir(private_dir + directory)
+    namespace.mount_tree(private_dir + directory, directory)
 
 
 def _install_proc() -> None:

@@ -144,7 +144,12 @@ def temporary_sysfs(directory: str) -> Iterator[None]:
     try:
         yield
     finally:
-        libc.call("umount2", os.fsencode(directory), _MNT_DETACH)
+        unmount(directory)
+
+
+def unmount(directory: str) -> None:
+    """Remove the mount at `directory`, with all mounts below it, even if they are in use."""
+    libc.call("umount2", os.fsencode(directory), _MNT_DETACH)
 
 
 def explain(error_number: int, user: bool, sysctls: dict[str, str]) -> str:

@@ -52,9 +52,11 @@ def test_only_the_programs_own_interfaces_are_listed(host, kernel_on, options):
     assert program("(sock := udp(0x1234)) and ':1234 ' in open('/proc/net/udp').read()")
 
 
-def test_a_sandbox_can_still_mount_its_own_proc(host, kernel_on):
+def test_a_sandbox_can_still_mount_its_own_proc_and_sys(host, kernel_on):
     program = kernel_on(host, options=["--user", "64123:64123"])
     assert program("subprocess.call(['unshare', '-Urpf', '--mount-proc', 'true'])") == 0
+    assert program("subprocess.call(['unshare', '-Urnm', 'mount', '-t', 'sysfs', 'sys', '/sys'])") == 0
+    assert program("[line for line in open('/proc/mounts') if '/sys/fs/cgroup' in line.replace(' /sys', '')]") == []
 
 
 def test_connections_are_listed_with_their_virtual_addresses(host, kernel_on):
