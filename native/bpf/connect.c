@@ -104,6 +104,15 @@ INLINE __u32 choose_backend(const struct route *route, struct end *end, bool *re
     return 0;
 }
 
+/* Leave the connection to the worker. Return the real IPv4 address. */
+INLINE __u32 choose_fallback(const struct identity *identity, struct end *end)
+{
+    end->path = FALLBACK;
+    end->backend = end->has_timeout = 0;
+    end->real_port = (__u16)identity->fallback_port;
+    return LOOPBACK4;
+}
+
 /* Return an errno, or 0. `*real` receives the IPv4 address to connect to, and stays 0 if no rewrite is needed. */
 INLINE int decide(struct end *end, __u32 *real)
 {
@@ -145,9 +154,7 @@ INLINE int decide(struct end *end, __u32 *real)
                 return ECONNREFUSED;
         }
     }
-    end->path = FALLBACK;
-    end->real_port = (__u16)identity->fallback_port;
-    *real = LOOPBACK4;
+    *real = choose_fallback(identity, end);
     return 0;
 }
 
@@ -212,6 +219,9 @@ INLINE int redirect(struct bpf_sock_addr *call, struct address to, __u32 *real)
         count_flow(end, error);
         return refuse(error);
     }
+    /* A socket that has reported a link-local address cannot leave the host (set_scope() in names.c). */
+    if (call->sk->bound_dev_if == LOOPBACK_INDEX && (end->path == REMOTE || end->path == EGRESS))
+        *real = choose_fallback(identity, end);
     choose_source(identity, end);
     if (end->bound) {
         struct connection connection = connection_of(end);

@@ -1,7 +1,7 @@
 /* Makes getsockname(), getpeername() and accept() report virtual addresses, and keeps bind() off the host's ports. */
 #include "shared.h"
 
-enum { INET = 2 };
+enum { INET = 2, SOCKET = 1, BINDTOIFINDEX = 62 };
 
 /* Return the virtual address to report, or NULL if the kernel's own answer is correct. */
 INLINE struct endpoint *name_of(struct bpf_sock_addr *call, bool of_peer)
@@ -26,6 +26,17 @@ INLINE int report4(struct bpf_sock_addr *call, bool of_peer)
     return PASS;
 }
 
+/* The kernel reports the socket's device as the scope of a link-local address. Such connections always use the host's
+ * `lo`, whose index is that of the program's `lo`.
+ */
+INLINE void set_scope(struct bpf_sock_addr *call, const struct address *address)
+{
+    int index = LOOPBACK_INDEX;
+
+    if ((address->word[0] & 0xc0ff) == 0x80fe && !call->sk->bound_dev_if)
+        setsockopt(call, SOCKET, BINDTOIFINDEX, &index, sizeof index);
+}
+
 INLINE int report6(struct bpf_sock_addr *call, bool of_peer)
 {
     struct endpoint *name = name_of(call, of_peer);
@@ -36,6 +47,7 @@ INLINE int report6(struct bpf_sock_addr *call, bool of_peer)
         call->user_ip6[2] = name->address.word[2];
         call->user_ip6[3] = name->address.word[3];
         call->user_port = swap16((__u16)name->port);
+        set_scope(call, &name->address);
     }
     return PASS;
 }

@@ -23,6 +23,8 @@ static const char mark[] __attribute__((section(".sources"), used)) = MARK;
 #define ULA 0x707061fd, 0x74697773, 0x00006863
 
 enum { MAX_BACKENDS = 32, MAX_RANGES = 256, MAX_KEYS = 4 };
+/* The index of `lo` in every network namespace. */
+enum { LOOPBACK_INDEX = 1 };
 
 struct address {
     __u32 word[4];

@@ -20,7 +20,8 @@ from appswitch.linux import libc
 from appswitch.linux.bpf import foreign_hooks, loader
 from appswitch.linux.bpf.maps import BpfMap
 from appswitch.linux.ports import bind_in
-from appswitch.linux.sockopt import NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
+from appswitch.linux.sockopt import LOOPBACK_INDEX, NO_DEVICE, SO_BINDTOIFINDEX, SO_NETNS_COOKIE
+from appswitch.model.address import is_link_local6
 from appswitch.model.identity import Identity
 
 log = logging.getLogger("appswitch.worker")
@@ -152,7 +153,8 @@ class Hooks:
             sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, NO_DEVICE)
             sock.listen(backlog)
             sock.setsockopt(socket.SOL_SOCKET, _ATTACH_REUSEPORT_EBPF, self._program_fds["gate"])
-            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, 0)
+            # The kernel reports the device as the scope of a link-local address, whose clients all arrive by `lo`.
+            sock.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, LOOPBACK_INDEX if is_link_local6(state.local) else 0)
             self.set_state(sock, state._replace(role=layout.LISTENER, real_port=port))
             self.gate_map.put(U32.pack(port), gate.packed())
         except OSError:
@@ -174,6 +176,8 @@ class Hooks:
         with socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as backstop:
             os.fchown(backstop.fileno(), os.fstat(sock.fileno()).st_uid, -1)  # only one user's sockets share a port
             backstop.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEPORT, 1)
+            device = sock.getsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX)
+            backstop.setsockopt(socket.SOL_SOCKET, SO_BINDTOIFINDEX, device)  # or it would not share the gate
             backstop.bind(("", port))
             backstop.listen(socket.SOMAXCONN)
             return backstop.detach()

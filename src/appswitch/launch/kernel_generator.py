@@ -38,6 +38,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
         try:
             with open("/proc/self/ns/net", "rb") as host:
                 program_namespace = namespace_setup.build(plan)
+                namespace_setup.add_link_local_to_loopback(plan)  # the only scope that the host's sockets can report
                 diags = confine.diag_sockets()
                 namespace_inode = procfs.network_namespace(os.getpid())
                 _pin_namespace(plan.private_dir)

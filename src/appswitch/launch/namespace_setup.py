@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from appswitch.launch import host_files, root_files
 from appswitch.linux import device, libc, namespace, netlink, rules
+from appswitch.linux.sockopt import LOOPBACK_INDEX
 
 #: The point-to-point device in the program's namespace.
 DEVICE = "as0"
@@ -28,7 +29,6 @@ ACCEPTOR_PORT = 1
 MAPPED_LOOPBACK = "::ffff:127.0.0.2"
 
 _BACKLOG = 128
-_LOOPBACK_INDEX = 1
 _DNS_PORT = 53
 _DNS_ADDRESSES = ("127.0.0.1", "127.0.0.53", "::1")
 _DOCKER_DNS = "127.0.0.11"
@@ -153,6 +153,14 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
     return ProgramNamespace(kind, device_fd, index, acceptor_v4, acceptor_v6, acceptor_mapped, dns, routes)
 
 
+def add_link_local_to_loopback(plan: NamespacePlan) -> None:
+    """Give `lo` the link-local address that `populate` has given the device, if any. Raises OSError."""
+    if not any(":" in address for address in plan.addresses):
+        with netlink.RouteSocket() as route:
+            for message in _address_messages(LOOPBACK_INDEX, _LINK_LOCAL, deprecated=True):
+                _try_change(route, message)
+
+
 def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
     """Return the rtnetlink requests of `populate` as one datagram, for a program with IPv6 that is not a container.
 
@@ -160,9 +168,9 @@ def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
     """
     batch = netlink.Batch()
     device.bring_up(batch, index)
-    _bring_up_loopback(batch, _LOOPBACK_INDEX)
+    _bring_up_loopback(batch, LOOPBACK_INDEX)
     for address in plan.addresses:
-        batch.ask(*_address_messages(_LOOPBACK_INDEX, address))
+        batch.ask(*_address_messages(LOOPBACK_INDEX, address))
     _connect_device(batch, index, plan, ipv6=True)
     batch.ask(*_hairpin_messages(index, plan.addresses))
     return netlink.datagram(batch.messages)

@@ -24,5 +24,7 @@ PMTUDISC_DONT = 0
 #: IPPROTO_TCP (linux/tcp.h).
 TCP_MD5SIG, TCP_REPAIR, TCP_ULP, TCP_MD5SIG_EXT, TCP_INQ, TCP_AO_FIRST, TCP_AO_LAST = 14, 19, 31, 32, 36, 38, 43
 TCP_NOTSENT_LOWAT = 25
+#: The interface index of `lo` in every network namespace.
+LOOPBACK_INDEX = 1
 #: For SO_BINDTOIFINDEX: an interface index that no device has.
 NO_DEVICE = 2**31 - 1

@@ -10,7 +10,7 @@ import pytest
 
 from support.hosts import Hosts
 from support.program import wait_until
-from system.kernel.using import await_transport, need_hooks
+from system.kernel.using import await_transport, connect_from, need_hooks, real_port
 
 #: Gives the outcomes of two bind() and two listen() calls on one port, for each pair of addresses and options.
 _CONFLICTS = """
@@ -164,3 +164,35 @@ def test_the_programs_own_link_local_address(pair, kernel_on):
         assert program("story(taken)") == program("story(sock)")[::-1]
         assert program("story(taken)") == [["fe80::1", port], ["fe80::1", program("sock.getsockname()[1]")]]
     assert program("outcome('::1', 80)") == "ECONNREFUSED"
+
+
+def test_the_link_local_address_has_the_scope_of_loopback(pair, kernel_on):
+    program = kernel_on(pair[0], "scoped", options=["--user", "64123:64123"])
+    program("at = lambda port, device='lo': ('fe80::1', port, 0, if_nametoindex(device))")
+    assert program("next(device for device, address in getifaddrs() if address.startswith('fe80::1'))") == "lo"
+    program("web = socket(AF_INET6); web.bind(at(80))")
+    assert program("web.getsockname() == at(80)")
+    program("web.listen(); wildcard = listen(81, '::')")
+    assert program("web.getsockname() == at(80)")
+    for device in ("lo", "as0"):
+        assert program.errno(f"socket(AF_INET6).bind(at(80, {device!r}))") == "EADDRINUSE"
+    for listener, port in (("web", 80), ("wildcard", 81)):
+        program(f"sock = socket(AF_INET6); sock.connect(at({port})); taken, peer = {listener}.accept()")
+        assert program(f"sock.getpeername() == taken.getsockname() == at({port})")
+        assert program("sock.getsockname() == taken.getpeername() == peer == at(peer[1])")
+        assert program("sock.send(b'a') and taken.send(taken.recv(1)) and sock.recv(1) == b'a'")
+    assert (
+        connect_from(pair[1].namespace, pair[0].address, real_port(pair[0], program, "web")) is ConnectionRefusedError
+    )
+    program("datagrams = socket(AF_INET6, SOCK_DGRAM); datagrams.bind(at(82)); datagrams.sendto(b'x', at(82))")
+    assert program("datagrams.recvfrom(1)[1] == at(82)")
+
+
+def test_a_socket_that_has_reported_its_scope_reaches_other_hosts(pair, kernel_on):
+    client, server = kernel_on(pair[0], ip="10.9.2.1"), kernel_on(pair[1], "far", ip="10.9.2.2")
+    server("web = listen(81); probed = listen(80, backlog=512)")
+    pair[0].wait_service("far", 81)
+    await_transport(pair[0], client, "10.9.2.2", "kernel")
+    client("sock = socket(AF_INET6); sock.settimeout(20); sock.bind(('fe80::1', 0, 0, 1)); sock.getsockname()")
+    client("sock.connect(('::ffff:10.9.2.2', 81)); sock.sendall(b'x')")
+    assert server("take(web)[0].recv(1).decode()") == "x"

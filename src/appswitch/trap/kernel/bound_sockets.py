@@ -23,8 +23,8 @@ from appswitch.kernel.layout import SocketState
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux import epoll, other_namespace, procfs, sockaddr
 from appswitch.linux.seccomp import Call
-from appswitch.linux.sockopt import IP_FREEBIND
-from appswitch.model.address import is_link_local6
+from appswitch.linux.sockopt import IP_FREEBIND, LOOPBACK_INDEX
+from appswitch.model.address import OWN_LINK, is_link_local6
 from appswitch.trap.calls.bind import raw_bind
 from appswitch.trap.program import Borrowed, TrappedProgram
 from appswitch.trap.socket_finder import SocketFinder
@@ -140,6 +140,15 @@ def new_twin(program: TrappedProgram, sock: Borrowed, state: SocketState) -> _so
     if twin.family == AF_INET6:
         twin.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, state.v6only)
     return twin
+
+
+def requested_address(program: TrappedProgram, twin: _socket.socket, raw: bytes) -> bytes:
+    """Return a twin's struct sockaddr for that of a bind(). For TCP, fe80::1%lo is the same address as fe80::1%as0."""
+    if sockaddr.scope_id(raw) == LOOPBACK_INDEX and twin.family == int.from_bytes(raw[:2], "little") == AF_INET6:
+        address, port = sockaddr.decode(raw)
+        if address == OWN_LINK:
+            return twin_address(program, twin, address, port)
+    return raw
 
 
 def twin_address(program: TrappedProgram, twin: _socket.socket, address: bytes, port: int) -> bytes:

@@ -31,7 +31,7 @@ from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
-from appswitch.trap.kernel.bound_sockets import BoundSockets, new_twin, twin_address
+from appswitch.trap.kernel.bound_sockets import BoundSockets, new_twin, requested_address, twin_address
 from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.kernel.tcp_tables import TcpTables
@@ -166,6 +166,7 @@ class KernelCalls:
         if self._waits_for_port(program, call, wanted_port):
             return
         with closing(new_twin(program, sock, state)) as twin:
+            raw = requested_address(program, twin, raw)
             if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
                 code = raw_bind(twin.fileno(), raw)  # the kernel checks the address first, and the port last
                 raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)

@@ -27,7 +27,7 @@ from socket import (
 
 from appswitch.launch.namespace_setup import ACCEPTOR_PORT
 from appswitch.linux import other_namespace, sockaddr
-from appswitch.linux.sockopt import IP_MINTTL, SO_BINDTOIFINDEX, SO_BUF_LOCK
+from appswitch.linux.sockopt import IP_MINTTL, LOOPBACK_INDEX, SO_BINDTOIFINDEX, SO_BUF_LOCK
 from appswitch.linux.view import View
 from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack
 from appswitch.peer import handoff
@@ -48,7 +48,6 @@ _DELAYING = {(IPPROTO_TCP, TCP_QUICKACK), (IPPROTO_TCP, TCP_DEFER_ACCEPT)}
 SPECIAL_OPTIONS = _DELAYING | DEVICE_OPTIONS
 #: This IP_MINTTL has no effect. It marks the sockets that were accepted at another port than ACCEPTOR_PORT.
 _MARK = 1
-_LOOPBACK_INDEX = 1
 
 
 @functools.cache
@@ -70,7 +69,7 @@ def connect(attempt: Attempt, note: Note) -> Connection:
     interface = interface_of(attempt.program, attempt.sock)
     if is_link_local6(attempt.bound_address):  # it can reach only its own link
         return _connect_to_spare(attempt, acceptor, attempt.bound_address, interface)
-    if interface > _LOOPBACK_INDEX:  # the acceptor is not behind that interface
+    if interface > LOOPBACK_INDEX:  # the acceptor is not behind that interface
         attempt.sock.setsockopt(SOL_SOCKET, SO_BINDTOIFINDEX, 0)
     try:
         return _connect_to(attempt, acceptor, address)
