@@ -1,4 +1,4 @@
-"""Two programs with addresses of their own, each with a worker of its own: connections, and descriptors passed on."""
+"""Two programs, each with a worker of its own: connections, and descriptors passed on."""
 
 from collections.abc import Callable
 
@@ -7,7 +7,9 @@ import pytest
 from support.modes import Mode
 from support.switch import Switch
 
-OTHER_VIP = "100.64.77.8"
+VIP, OTHER_VIP = "100.64.77.7", "100.64.77.8"
+#: The scenes that accept on the other program's listener, which takes the same identity.
+PASSED_LISTENERS = ("listener_passed_on", "listener_shared", "listener_passed_on_waited_for", "passed_to_me")
 
 
 @pytest.fixture
@@ -21,11 +23,13 @@ def two_workers(new_switch: Callable[..., Switch]) -> Switch:
 def test_scenes_of_two_programs_are_as_natively(
     mode: Mode, two_workers: Switch, compare: Callable[..., None], python: str, scenes: str, transport: str
 ) -> None:
-    path = two_workers.work / "other"
     options = ("--transport", transport)
-    other = two_workers.run(
-        [python, f"{scenes}/other.py", path], ip=OTHER_VIP, options=options, env={"SCENE_HOST": OTHER_VIP}, cwd=scenes
-    )
-    other.wait_output("ready")
-    differing = ("backlog_there",) if transport == "tcp" else ()
-    compare(two_workers, "across.py", options=options, env={"SCENE_OTHER": str(path)}, differing=differing)
+
+    def compare_beside(ip: str, *names: str, differing: tuple[str, ...] = ()) -> None:
+        path = two_workers.work / ip
+        command = [python, f"{scenes}/other.py", path]
+        two_workers.run(command, ip=ip, options=options, env={"SCENE_HOST": ip}, cwd=scenes).wait_output("ready")
+        compare(two_workers, "across.py", *names, options=options, env={"SCENE_OTHER": str(path)}, differing=differing)
+
+    compare_beside(OTHER_VIP, differing=(*PASSED_LISTENERS, *(["backlog_there"] if transport == "tcp" else [])))
+    compare_beside(VIP, *PASSED_LISTENERS)
