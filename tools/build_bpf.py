@@ -22,8 +22,11 @@ def build(package_root: Path = _ROOT / "src") -> None:
     folder = package_root / "appswitch/kernel/bin"
     folder.mkdir(parents=True, exist_ok=True)
     headers = f"/usr/include/{sysconfig.get_config_var('MULTIARCH')}"  # Debian keeps <asm/...> there
-    mark, sources = objects.mark(), {folder / f"{path.stem}.o": path for path in objects.SOURCES.glob("*.c")}
-    for leftover in set(folder.glob("*.o")) - sources.keys():
+    mark, sources = (
+        objects.mark(),
+        {folder / f"{path.stem}{objects.SUFFIX}": path for path in objects.SOURCES.glob("*.c")},
+    )
+    for leftover in {*folder.glob("*.o"), *folder.glob(f"*{objects.SUFFIX}")} - sources.keys():
         leftover.unlink()
     for target, source in sources.items():
         if not target.exists() or mark.encode() not in target.read_bytes():

@@ -11,6 +11,8 @@ import zlib
 from pathlib import Path
 
 DIRECTORY = Path(__file__).with_name("bin")
+#: A running switch of 0.3.0 whose files were replaced would load any *.o, and fail on the maps that it lacks.
+SUFFIX = ".bpf"
 #: The C sources. They exist only in a checkout.
 SOURCES = Path(__file__).parents[3] / "native/bpf"
 
@@ -22,7 +24,7 @@ def mark() -> str:
 
 def read() -> list[bytes]:
     """Return the contents of the object files. Raises OSError if they are missing or outdated."""
-    objects = [path.read_bytes() for path in DIRECTORY.glob("*.o")]
+    objects = [path.read_bytes() for path in DIRECTORY.glob(f"*{SUFFIX}")]
     if not objects:
         raise OSError(errno.ENOENT, "its BPF programs are not built: install a package of AppSwitch, or run `make bpf`")
     if (SOURCES / "shared.h").exists() and not all(mark().encode() in elf for elf in objects):

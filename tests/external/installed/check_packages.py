@@ -40,7 +40,7 @@ def test_nothing_is_missing(kind: str) -> None:
     wanted += ["system/appswitch.service", "user/appswitch.service", "completions/appswitch", "/_appswitch", "h.fish"]
     wanted += ["core.h", "runc.c"] if kind == "tar.gz" else ["_core.abi3.so", "appswitch-runc", "appswitch-init"]
     hooks = [path.stem for path in (CHECKOUT / "native/bpf").glob("*.c")]
-    wanted += [f"bpf/{name}.c" if kind == "tar.gz" else f"kernel/bin/{name}.o" for name in hooks]
+    wanted += [f"bpf/{name}.c" if kind == "tar.gz" else f"kernel/bin/{name}.bpf" for name in hooks]
     found = listing(kind)
     assert [name for name in wanted if name not in found] == []
 

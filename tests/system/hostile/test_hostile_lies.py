@@ -45,7 +45,8 @@ def natively(lies: Path, python: str) -> dict[str, Any]:
 def test_invalid_arguments_get_the_kernels_errors(
     switch: Switch, lies: Path, python: str, natively: dict[str, Any]
 ) -> None:
-    program = switch.run([python, "-S", lies, str(TIMES)], ip="10.99.0.1", stdin=subprocess.PIPE)
+    command, options = [python, "-S", lies, str(TIMES)], ("--transport", "unix")
+    program = switch.run(command, ip="10.99.0.1", options=options, stdin=subprocess.PIPE)
     found = json.loads(program.wait_output(r"\{.*\}\n").group())
     changing = "while memory comes and goes"
     # whatever is there for a moment may also be a length or a family that is none

@@ -17,7 +17,7 @@ KERNEL = ("--generator", "kernel")
 def need_hooks():
     if os.geteuid() != 0 or control_groups.own() is None:
         pytest.skip("the kernel generator needs root and cgroup2")
-    if not any(objects.DIRECTORY.glob("*.o")):
+    if not any(objects.DIRECTORY.glob(f"*{objects.SUFFIX}")):
         pytest.skip("the kernel generator is not built: run `make bpf`")
 
 

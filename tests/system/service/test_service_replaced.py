@@ -77,14 +77,14 @@ def test_gateway_is_restarted(hosts, versions):
     await_upgrade(host, "gateway")
 
 
-def test_kernel_generator_works_on_the_second_try(hosts, versions, kernel_on):
+def test_kernel_generator_is_refused_until_the_upgrade(hosts, versions, kernel_on):
     [host] = hosts(1)
     use(host, versions.released)
     host.up()
     replace_files(host, versions)
-    assert "try again" in host.check(["true"], options=KERNEL, status=125).stderr  # the upgrade interrupts it
+    assert "kernel generator is not available" in host.check(["true"], options=KERNEL, status=125).stderr
+    host.up("--upgrade")
     using.server(kernel_on, host, "web")
-    await_upgrade(host, "compiler")
     using.await_reached(using.client(kernel_on, host), "web")
 
 
