@@ -22,10 +22,8 @@ def build(package_root: Path = _ROOT / "src") -> None:
     folder = package_root / "appswitch/kernel/bin"
     folder.mkdir(parents=True, exist_ok=True)
     headers = f"/usr/include/{sysconfig.get_config_var('MULTIARCH')}"  # Debian keeps <asm/...> there
-    mark, sources = (
-        objects.mark(),
-        {folder / f"{path.stem}{objects.SUFFIX}": path for path in objects.SOURCES.glob("*.c")},
-    )
+    mark = objects.mark()
+    sources = {folder / f"{path.stem}{objects.SUFFIX}": path for path in objects.SOURCES.glob("*.c")}
     for leftover in {*folder.glob("*.o"), *folder.glob(f"*{objects.SUFFIX}")} - sources.keys():
         leftover.unlink()
     for target, source in sources.items():
