@@ -4,7 +4,7 @@ A Unix socket ignores SO_LINGER, but its peer gets ECONNRESET if it is closed wi
 sends it one byte out of band, the *trigger*. Reads never return that byte, but a read that reaches it discards it.
 
 A client's peer may still be in the accept queue, where no process can reach it. The client's socket then sends the same
-byte as a *request*, and whoever takes the peer from the queue calls `apply_request`.
+byte as a *request*, and the worker that takes the peer from the queue calls `apply_request`.
 """
 
 from __future__ import annotations

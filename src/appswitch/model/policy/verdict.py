@@ -108,7 +108,7 @@ class Access:
         return verdict
 
     def admits_clients_of(self, server: Party, other: Party, port: int, protocol: int) -> bool:
-        """Return whether every client that may connect to `server` may connect to `other`, whoever that client is.
+        """Return whether every client that may connect to `server` may also connect to `other`.
 
         This is certain if they differ only in tags that neither a rule nor a built-in check distinguishes.
         """
