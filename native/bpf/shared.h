@@ -45,7 +45,7 @@ struct identity {
 struct settings {
     __u64 valid_until; /* the switch's lease: after it, no connection is made */
     __u64 key_count;
-    __u64 tunnel_octet; /* in a secure cluster: the first octet of other hosts' addresses */
+    __u32 tunnel_network, tunnel_mask; /* in a secure cluster: other hosts' addresses. No mask means /8 */
     __u64 keys[MAX_KEYS][2]; /* the first signs, all are accepted */
 };
 

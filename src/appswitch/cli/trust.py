@@ -18,7 +18,6 @@ from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, 
 from appswitch.cli.output import Row, printable, report
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetTrustStatus, ListMembers, ManageKeys, ManageTrust
-from appswitch.model import tunnel
 from appswitch.text import saved_text
 
 _FORCE = Option("--force", help="enforce even if some hosts are not ready; those without a certificate are cut off")
@@ -137,8 +136,8 @@ def report_unconfirmed(hosts: Mapping[str, str], effect: str) -> int:
 
 def _hosts_in_tunnel(values: Values) -> set[str]:
     """Return the names of the live hosts that already use their tunnel address."""
-    rows = ask(values, ListMembers())
-    return {row["name"] for row in rows if row["state"] == "alive" and tunnel.is_tunnel_address(row["address"])}
+    rows = [row for row in ask(values, ListMembers()) if row["state"] == "alive" and row["tunnel"]]
+    return {row["name"] for row in rows if row["address"] != row["tunnel"]["endpoint"]}
 
 
 def _wait_until(is_done: Callable[[], object]) -> bool:

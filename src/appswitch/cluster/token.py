@@ -20,6 +20,7 @@ import struct
 from dataclasses import dataclass, field
 
 from appswitch.cluster.keys import SIZES
+from appswitch.model import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 PREFIX, SECURE_PREFIX = "as1-", "as2-"
@@ -50,12 +51,12 @@ class Token:
     pin: bytes = b""  # in a secure cluster, the hash of the authority's certificate
 
 
-def new_label(network: ipaddress.IPv4Network | None = None) -> str:
-    """Return a label for a new cluster: 8 random hex digits, and its virtual IP range unless that is the default.
+def new_label(network: ipaddress.IPv4Network | None = None, tunnel_range: ipaddress.IPv4Network | None = None) -> str:
+    """Return a label for a new cluster: 8 random hex digits, its tunnel range, and any non-default virtual IP range.
 
-    Every host with a token thus learns the range, and versions that ignore it can still join.
+    Every host with a token thus learns the ranges, and versions that ignore them can still join.
     """
-    label = secrets.token_hex(4)
+    label = secrets.token_hex(4) + tunnel.label_digits(tunnel_range or tunnel.DEFAULT_NETWORK)
     return f"{label}-{re.sub('[./]', '-', str(network))}" if network not in (None, _DEFAULT_NETWORK) else label
 
 

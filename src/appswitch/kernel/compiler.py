@@ -29,7 +29,6 @@ from appswitch.linux import priority, signalfd
 from appswitch.linux.bpf import maps
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
-from appswitch.model import tunnel
 from appswitch.table import changes, compiled
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
@@ -173,8 +172,8 @@ class Compiler:
         # for the policy's owner checks.
         secrets = () if self._table.policy.owners() else self._node.keys[: layout.MAX_KEYS]
         keys = [hmac.digest(key, b"tcp option\1", "sha256")[:16] for key in secrets]
-        tunnel_octet = tunnel.FIRST_OCTET if self._table.trust.authority() else 0
-        settings = layout.SETTINGS.pack(int(until * 1e9), len(keys), tunnel_octet, b"".join(keys))
+        tunnel_range = layout.tunnel_range(self._node.tunnel_network) if self._table.trust.authority() else 0
+        settings = layout.SETTINGS.pack(int(until * 1e9), len(keys), tunnel_range, b"".join(keys))
         self._hooks.settings.put(layout.U32.pack(0), settings)
         self._progress = self._progress._replace(valid_until=until)
         with suppress(OSError):  # the disk is full

@@ -10,6 +10,7 @@ from __future__ import annotations
 import mmap
 import struct
 from collections.abc import Sequence
+from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from appswitch.linux.bpf import maps
@@ -36,7 +37,7 @@ BACKSTOP = 1 << 16
 
 U32, U64 = struct.Struct("=I"), struct.Struct("=Q")
 IDENTITY = struct.Struct("=QII16s16s")  # host's namespace, program, fallback port, IPv4 and IPv6 source
-SETTINGS = struct.Struct(f"=QQQ{16 * MAX_KEYS}s")  # end of the lease, number of keys, tunnel's first octet, keys
+SETTINGS = struct.Struct(f"=QQQ{16 * MAX_KEYS}s")  # end of the lease, number of keys, `tunnel_range`, keys
 ROUTE_KEY = struct.Struct("=16sHH")  # address, port (or a range's index), whether it is a range
 BACKEND = struct.Struct("=4sIqQ")  # address, port, clock offset, time until which it counts as down
 CALLER = struct.Struct("=4sHH")  # address, port, the listener's real port
@@ -107,6 +108,12 @@ class Gate(NamedTuple):
     @classmethod
     def unpack(cls, data: bytes) -> Gate:
         return cls(*_GATE.unpack(data))
+
+
+def tunnel_range(network: IPv4Network) -> int:
+    """Return the tunnel's network for `SETTINGS`. A /8 has no mask, because released hooks compare only one octet."""
+    mask = bytes(4) if network.prefixlen == 8 else network.netmask.packed
+    return int.from_bytes(network.network_address.packed + mask, "little")
 
 
 def backstop_key(port: int) -> bytes:

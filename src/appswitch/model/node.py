@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
+from ipaddress import IPv4Network
 from typing import Any
+
+from appswitch.model import tunnel
 
 
 @dataclass(frozen=True, slots=True)
@@ -13,6 +16,7 @@ class LocalNode:
     `host` is the member name, or "" outside a cluster. `address` is where other hosts reach this one, or "" if nowhere.
     `bind` is the local address of sockets for other hosts, which differs behind NAT; `port_range` bounds their ports.
     `keys` are 32-byte keys for connection headers (cluster.keys.HEADER): the first signs, and all verify.
+    `label` is the cluster's ID.
     """
 
     host: str = ""
@@ -20,6 +24,12 @@ class LocalNode:
     bind: str = ""
     port_range: tuple[int, int] | None = None
     keys: tuple[bytes, ...] = ()
+    label: str = ""
+
+    @property
+    def tunnel_network(self) -> IPv4Network:
+        """The range of the hosts' addresses inside the tunnel, if the cluster is secure."""
+        return tunnel.network_of(self.label)
 
     @property
     def local(self) -> str:
@@ -34,6 +44,7 @@ class LocalNode:
             "bind": self.bind,
             "port_range": self.port_range and list(self.port_range),
             "keys": [key.hex() for key in self.keys],
+            "label": self.label,
         }
 
     @classmethod
@@ -46,4 +57,5 @@ class LocalNode:
             str(document["bind"]),
             (int(ports[0]), int(ports[1])) if ports else None,
             tuple(bytes.fromhex(key) for key in document["keys"]),
+            str(document.get("label", "")),
         )

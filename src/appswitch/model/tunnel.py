@@ -1,21 +1,71 @@
-"""The addresses inside the WireGuard tunnel of a secure cluster, and what a source address there proves."""
+"""The addresses inside the WireGuard tunnel of a secure cluster, and what a source address there proves.
+
+The tunnel's range is part of the cluster's label (its ID), so it is fixed at creation, and every host learns it from
+the join token. It follows the label's 8 random hex digits, as the hex of a 1 bit and the network's bits.
+"""
 
 from __future__ import annotations
 
+import re
+import socket
 from collections.abc import Container
+from functools import lru_cache
+from ipaddress import IPv4Network
 
 from appswitch.model.policy.party import Party
 
-#: The tunnel's network. RFC 1112 reserves it, so no real network uses it, but Linux routes it like any other.
-FIRST_OCTET, NETWORK = 247, "247.0.0.0/8"
+#: The default range. RFC 1112 reserves it, so few networks use it, but Linux routes it like any other.
+NETWORK = "247.0.0.0/8"
+DEFAULT_NETWORK = IPv4Network(NETWORK)
 #: How messages to the user name the tunnel's devices.
 DEVICES = "the devices appswitch* (in iptables: appswitch+)"
-_PREFIX = f"{FIRST_OCTET}."
-_HOST_COUNT = (1 << 24) - 2
+#: Which ports of a host the other members can reach through the tunnel: those of AppSwitch, or all.
+PORT_MODES = OWN_PORTS, ALL_PORTS = "own", "all"
+#: The limits of the tunnel's MTU.
+MIN_MTU, MAX_MTU = 576, 65455
+_MIN_PREFIX, _MAX_PREFIX = 8, 24
+_UNUSABLE = tuple(map(IPv4Network, ("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/4", "255.0.0.0/8")))
+_IN_LABEL = re.compile(r"[0-9a-f]{8}([0-9a-f]{3,7})(-|$)")
 
 
-def is_tunnel_address(address: str) -> bool:
-    return unmapped(address).startswith(_PREFIX)
+def check_range(text: str) -> IPv4Network:
+    """Parse a range for tunnel addresses. Raises ValueError, with a message for the user, if it cannot be used."""
+    try:
+        network = IPv4Network(text)
+    except ValueError:
+        raise ValueError(f"{text[:80]!r} is not an IPv4 range: write it as 10.200.0.0/16") from None
+    if not _MIN_PREFIX <= network.prefixlen <= _MAX_PREFIX:
+        raise ValueError(f"the tunnel cannot use {network}: give a range from /{_MIN_PREFIX} to /{_MAX_PREFIX}")
+    if any(map(network.overlaps, _UNUSABLE)):
+        raise ValueError(f"{network} has addresses with a special purpose: give a private range such as 10.200.0.0/16")
+    return network
+
+
+def label_digits(network: IPv4Network) -> str:
+    """Return the hex digits that stand for a range in a cluster's label."""
+    return f"{(1 << 32 | int(network.network_address)) >> 32 - network.prefixlen:x}"
+
+
+def _range_in(label: str) -> IPv4Network | None:
+    bits = int(match[1], 16) if (match := _IN_LABEL.match(label)) else 0
+    if not _MIN_PREFIX <= (prefix := bits.bit_length() - 1) <= _MAX_PREFIX:
+        return None
+    return IPv4Network((bits << 32 - prefix & 0xFFFFFFFF, prefix))
+
+
+@lru_cache(maxsize=8)
+def network_of(label: str) -> IPv4Network:
+    """Return the tunnel's range in the cluster with this label."""
+    return _range_in(label) or DEFAULT_NETWORK
+
+
+def default_ports(label: str) -> str:
+    """Return the cluster's default port mode. One that 0.3.0 or earlier created has no range in its label."""
+    return OWN_PORTS if _range_in(label) else ALL_PORTS
+
+
+def is_tunnel_address(address: str, network: IPv4Network = DEFAULT_NETWORK) -> bool:
+    return bool(host_bytes(address, network))
 
 
 def unmapped(address: str) -> str:
@@ -28,20 +78,20 @@ def port_beside(gossip_port: int) -> int:
     return gossip_port + 1
 
 
-def free_address(key: bytes, taken: Container[str]) -> str:
-    """Return an unused address. It is derived from the host's key, so partitioned admins rarely choose the same."""
-    number = int.from_bytes(key)
-    while True:
-        last_octets = (1 + number % _HOST_COUNT).to_bytes(3)
-        address = _PREFIX + ".".join(map(str, last_octets))
-        if address not in taken:
-            return address
-        number += 1
+def free_address(key: bytes, taken: Container[str], network: IPv4Network = DEFAULT_NETWORK) -> str | None:
+    """Return an unused address, if any. It is derived from the key, so partitioned admins rarely choose the same."""
+    start, count = int.from_bytes(key), network.num_addresses - 2
+    candidates = (str(network[1 + number % count]) for number in range(start, start + count))
+    return next((address for address in candidates if address not in taken), None)
 
 
-def host_bytes(address: str) -> bytes:
+def host_bytes(address: str, network: IPv4Network = DEFAULT_NETWORK) -> bytes:
     """Return the three bytes that identify a tunnel address, or b"" for any other address."""
-    return bytes(map(int, unmapped(address).split(".")[1:])) if is_tunnel_address(address) else b""
+    try:
+        packed = socket.inet_pton(socket.AF_INET, unmapped(address))
+    except (OSError, ValueError):
+        return b""
+    return packed[1:] if int.from_bytes(packed) & int(network.netmask) == int(network.network_address) else b""
 
 
 def may_speak_for(host: str, client: Party | None) -> bool:

@@ -8,6 +8,7 @@ import mmap
 import os
 import socket
 from collections.abc import Callable
+from functools import partial
 
 from appswitch.header.connection import EPOCH_SIZE
 from appswitch.header.window import MEMORY_SIZE, Windows
@@ -52,7 +53,8 @@ def listen(
 
 def enters_tunnel(node: LocalNode, old_address: str) -> bool:
     """Return whether a port at `old_address` is being replaced because the cluster moves to WireGuard."""
-    return tunnel.is_tunnel_address(node.address) and bool(old_address) and not tunnel.is_tunnel_address(old_address)
+    is_inside = partial(tunnel.is_tunnel_address, network=node.tunnel_network)
+    return is_inside(node.address) and bool(old_address) and not is_inside(old_address)
 
 
 def _bind_and_listen(family: int, address: str, port_range: tuple[int, int] | None) -> socket.socket:

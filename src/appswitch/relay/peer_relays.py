@@ -134,7 +134,7 @@ class PeerRelays:
             if self._ring is not None and node.local:
                 self._open()
         is_unkept = self._socket is not None and not isinstance(self._windows, PersistentWindows)
-        if is_unkept or not self._sender.incarnation.startswith(tunnel.host_bytes(node.address)):
+        if is_unkept or not self._sender.incarnation.startswith(tunnel.host_bytes(node.address, node.tunnel_network)):
             self._new_epoch()
         elif must_open:
             self._keep()
@@ -145,7 +145,7 @@ class PeerRelays:
         host, port = sock.getsockname()[:2]
         low, high = node.port_range or (port, port)
         is_same_address = host.partition("%")[0] == node.local.partition("%")[0] and low <= port <= high
-        if not is_same_address or not windows.epoch.startswith(tunnel.host_bytes(node.address)):
+        if not is_same_address or not windows.epoch.startswith(tunnel.host_bytes(node.address, node.tunnel_network)):
             sock.close()
             windows.close_fd()
             return False
@@ -157,7 +157,7 @@ class PeerRelays:
 
     def _new_epoch(self) -> None:
         """Start a new epoch with empty replay windows. In a WireGuard cluster it begins with bytes of our address."""
-        prefix = tunnel.host_bytes(self._node.address)
+        prefix = tunnel.host_bytes(self._node.address, self._node.tunnel_network)
         if isinstance(self._windows, PersistentWindows):
             self._windows.close_fd()
         self._sender, self._windows = DatagramCounters(lambda size: prefix + os.urandom(size - len(prefix))), Windows()
@@ -228,7 +228,7 @@ class PeerRelays:
 
     def _check_source(self, received: Datagram, source: str) -> None:
         """Raise Unauthenticated if the host at `source` uses another host's epoch or one of its programs' identity."""
-        if not received.sender.startswith(tunnel.host_bytes(source)):
+        if not received.sender.startswith(tunnel.host_bytes(source, self._node.tunnel_network)):
             raise Unauthenticated("it has the epoch of another host's relay")
         check_source(self._table, source, received.party, opens=received.kind & ~datagram.FIRST == datagram.DATA)
 

@@ -9,8 +9,10 @@ import ipaddress
 from collections.abc import Sequence
 
 from appswitch.cluster.token import range_of
+from appswitch.control.errors import SwitchError
 from appswitch.linux import routes
 from appswitch.linux.routes import RoutedNetwork
+from appswitch.model import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 
 #: By preference: shared address space (RFC 6598; Tailscale uses it too), benchmarking (RFC 2544), private ranges.
@@ -38,6 +40,16 @@ def host_networks() -> list[RoutedNetwork]:
 
 def of_cluster(label: str) -> ipaddress.IPv4Network:
     return range_of(label) or _CANDIDATES[0]
+
+
+def check_tunnel_range(label: str) -> None:
+    """Raise SwitchError if a new cluster's tunnel range overlaps its virtual IPs or a network of this host."""
+    network, remedy = tunnel.network_of(label), "choose another range with --tunnel-range"
+    if network.overlaps(of_cluster(label)):
+        raise SwitchError(f"the tunnel needs {network}, but names get addresses in {of_cluster(label)}: {remedy}")
+    others = [route for route in host_networks() if not route.interface.startswith("appswitch")]
+    if conflict := overlap(network, others):
+        raise SwitchError(f"the tunnel needs {network}, but this host has {_format_route(conflict)}: {remedy}")
 
 
 def mismatch_warning(network: ipaddress.IPv4Network, label: str) -> str:

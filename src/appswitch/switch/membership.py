@@ -24,6 +24,8 @@ from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import addresses, storage
+from appswitch.model import tunnel
+from appswitch.switch import address_range
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, DEFAULT_TIMINGS, GOSSIP_PORT, ClusterSpec
 
 _STATE = "/var/lib/appswitch"
@@ -85,6 +87,10 @@ class Membership:
     secure: bool = False
     #: How a joining host gets that identity: FOUNDER, or a token.
     enrollment: str = field(default="", compare=False, repr=False)
+    #: The upper limit of the tunnel's MTU, or 0.
+    tunnel_mtu: int = 0
+    #: One of `tunnel.PORT_MODES`, or "" for the cluster's default.
+    tunnel_ports: str = ""
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
         """Put the live members first, but keep earlier ones: the live ones may never return after a shutdown."""
@@ -131,6 +137,8 @@ class Membership:
             tuple((str(name), str(address), int(port)) for name, address, port in document.get("peers", ())),
             bool(document.get("secure")),
             str(document.get("enrollment", "")),
+            tunnel_mtu=int(document.get("tunnel_mtu", 0)),
+            tunnel_ports=str(document.get("tunnel_ports", "")),
         )
 
 
@@ -149,10 +157,11 @@ def resolve(
     if saved is not None and token is not None and token.label != saved.label:
         saved = None
     enrollment = _enrollment(spec.secure, token, saved)
+    is_new_member = saved is None
     has_key = token is not None and not token.pin  # otherwise an admin sends the key
     if saved is None:
         secret = token.secret if token is not None and has_key else keys.new_secret()
-        saved = Membership("", token.label if token else new_label(network), Ring.initial(secret))
+        saved = Membership("", token.label if token else new_label(network, spec.tunnel_range), Ring.initial(secret))
     elif token and has_key and not saved.secure and name_of(token.secret) not in (*saved.ring.known, saved.token_key):
         # Only a key that is new to this host: a token in a settings file outlives the removal of its key.
         saved = replace(saved, ring=Ring.initial(token.secret))  # the key was changed meanwhile
@@ -168,7 +177,15 @@ def resolve(
         serf=_serf(spec.request(), saved.serf),
         token_key=name_of(token.secret) if token is not None else saved.token_key,
         enrollment=enrollment,
+        tunnel_mtu=spec.get(ClusterSpec.tunnel_mtu, saved.tunnel_mtu),
+        tunnel_ports=spec.tunnel_ports or saved.tunnel_ports,
     )
+    if spec.tunnel_range not in (None, actual := tunnel.network_of(membership.label)):
+        raise SwitchError(
+            f"this cluster's tunnel range is {actual}, and was fixed when it was created: leave --tunnel-range out"
+        )
+    if is_new_member and token is None and (enrollment or spec.tunnel_range):
+        address_range.check_tunnel_range(membership.label)
     if (enrollment or membership.secure) and membership.gossip_port == 65535:
         raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")
     if spec.advertise and not spec.interface:

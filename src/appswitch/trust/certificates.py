@@ -54,6 +54,8 @@ class Authority:
         with _parsing("the authority's certificate"):
             certificate = x509.load_der_x509_certificate(der)
             self.der, self.key, self.name = der, _key_of(certificate), certificate.subject
+            #: The range of the hosts' tunnel addresses. It is in the cluster's label, which the name includes.
+            self.network = tunnel.network_of(self.name.rfc4514_string().partition("cluster ")[2].partition(" ")[0])
         self.pin = hashlib.sha256(der).digest()
 
     @classmethod
@@ -87,7 +89,7 @@ class Authority:
                 raise ValueError("altered outside its signed part")
             names = _alternative_names(certificate)
             [address] = map(str, names.get_values_for_type(x509.IPAddress))
-            if not tunnel.is_tunnel_address(address):
+            if not tunnel.is_tunnel_address(address, self.network):
                 raise ValueError(address)
             return CertifiedHost(*_request(certificate), address, _uri(names, _TOKEN), certificate.serial_number, der)
 

@@ -3,7 +3,8 @@
 A statement is one byte for its kind, followed by:
 
     certificate   a host's certificate, in DER
-    endpoint      [key, number, address, gossip port, session, is admin], signed by that host; the highest number wins
+    endpoint      [key, number, address, gossip port, session, is admin, probe port], signed by that host;
+                  the highest number wins
     removal       [key], signed by the authority, or by that host when it leaves
     stage         [stage], signed by the authority; the highest wins
 
@@ -38,6 +39,8 @@ class HostEndpoint(NamedTuple):
     gossip_port: int
     session: bytes
     is_admin: bool
+    #: The port inside the tunnel at which the host answers probes, or 0 if it runs 0.3.0.
+    probe_port: int = 0
 
     @property
     def port(self) -> int:
@@ -165,10 +168,14 @@ class Ledger:
                 (by_admin := is_signed_by(self.authority.key)) or is_signed_by(key)
             ):
                 return key, _Entry(by_admin, statement, None)
-            case b"e", [bytes(key), int(number), str(address), int(port), bytes(session), bool(is_admin), *_] if (
-                self.host(key) and number < 1 << 62 and _is_endpoint(address, port) and is_signed_by(key)
+            case b"e", [bytes(key), int(number), str(address), int(port), bytes(session), bool(is_admin), *more] if (
+                self.host(key)
+                and number < 1 << 62
+                and _is_endpoint(address, port, self.authority)
+                and is_signed_by(key)
             ):
-                return key, _Entry(number, statement, HostEndpoint(address, port, session, is_admin))
+                probe_port = more[0] if more and type(more[0]) is int and 0 < more[0] < 1 << 16 else 0
+                return key, _Entry(number, statement, HostEndpoint(address, port, session, is_admin, probe_port))
         raise Untrusted("a statement is malformed, or not signed by its author")
 
     # Creating statements, which the caller then adds
@@ -182,7 +189,12 @@ class Ledger:
                     f"`appswitch members remove {host.name}` on an admin host"
                 )
         hosts = self.certified()
-        address = tunnel.free_address(request.key, {host.address for host in hosts})
+        address = tunnel.free_address(request.key, {host.address for host in hosts}, self.authority.network)
+        if address is None:
+            raise Untrusted(
+                f"the tunnel's range {self.authority.network} has no free address: create a cluster with a larger "
+                "--tunnel-range"
+            )
         serial = 1 + max((host.serial for host in hosts), default=1)
         return certificate_statement(self.authority.issue(signer, request, address, token, serial))
 
@@ -218,10 +230,11 @@ def _unpack(data: bytes) -> object:
         return None
 
 
-def _is_endpoint(address: str, gossip_port: int) -> bool:
+def _is_endpoint(address: str, gossip_port: int, authority: Authority) -> bool:
     """Validate an endpoint strictly, because it goes into WireGuard's configuration as text."""
     try:
         is_plain = str(ipaddress.ip_address(address)) == address and "%" not in address
     except ValueError:
         return False
-    return is_plain and not tunnel.is_tunnel_address(address) and type(gossip_port) is int and 0 < gossip_port < 65535
+    is_outside = not tunnel.is_tunnel_address(address, authority.network)
+    return is_plain and is_outside and type(gossip_port) is int and 0 < gossip_port < 65535

@@ -66,7 +66,8 @@ class Members:
         if secure := self._trust.enforced:
             return secure.outer_addresses([member.name for member in members])
         if self._trust.member:  # during a conversion to a secure cluster, some already gossip in the tunnel
-            members = [member for member in members if not tunnel.is_tunnel_address(member.address)]
+            network = self._trust.member.ledger.authority.network
+            members = [member for member in members if not tunnel.is_tunnel_address(member.address, network)]
         return [(member.address, member.port) for member in members]
 
     def write(self, serf_members: Iterable[Member]) -> None:

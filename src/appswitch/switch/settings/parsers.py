@@ -13,6 +13,7 @@ from typing import Generic, NamedTuple, TypeVar
 from appswitch.cluster import ring, serf, token, underlay
 from appswitch.control.errors import SwitchError
 from appswitch.dns.resolv_conf import parse_server
+from appswitch.model import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
 from appswitch.text import listen_address
 from appswitch.text.command_line import either
@@ -159,6 +160,17 @@ VIRTUAL_RANGE = Parser(
     f"an IPv4 range such as {DEFAULT_RANGE}",
     lambda text: str(check_range(text or DEFAULT_RANGE)),
     ipaddress.IPv4Network,
+)
+TUNNEL_RANGE = Parser(
+    "an IPv4 range such as 10.200.0.0/16",
+    lambda text: str(tunnel.check_range(text)),
+    lambda text: ipaddress.IPv4Network(text) if text else None,
+)
+#: "auto" is converted to 0.
+TUNNEL_MTU = Parser(
+    f"auto or a number from {tunnel.MIN_MTU} to {tunnel.MAX_MTU}",
+    lambda text: "auto" if text.lower() == "auto" else number(tunnel.MIN_MTU, tunnel.MAX_MTU).normalize(text),
+    lambda text: int(text) if text.isdigit() else 0,
 )
 MODE = Parser("an octal mode that lets the owner write, such as 0660", _mode, lambda text: int(text, 8))
 GROUP = Parser("a group's name or number", _group, group_id)

@@ -9,6 +9,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 
 from appswitch.cluster import serf as serf_cluster
 from appswitch.control.errors import SwitchError
+from appswitch.model import tunnel
 from appswitch.model.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -220,6 +221,20 @@ class ClusterSpec(Spec):
         "--secure",
         "certify each host, and encrypt all traffic between hosts with WireGuard (needs root)",
         parsers.BOOLEAN,
+    )
+    tunnel_range = Setting(
+        "--tunnel-range CIDR",
+        f"the hosts' addresses inside the tunnel of a new cluster (default: {tunnel.NETWORK})",
+        parsers.TUNNEL_RANGE,
+    )
+    tunnel_mtu = Setting(
+        "--tunnel-mtu N|auto", "upper limit of the tunnel's MTU, which follows each path", parsers.TUNNEL_MTU, "auto"
+    )
+    tunnel_ports = Setting(
+        "--tunnel-ports own|all",
+        "which ports of this host members reach through the tunnel: AppSwitch's own, or all (default: own, but all in "
+        "a cluster that 0.3.0 or earlier created)",
+        parsers.one_of(*tunnel.PORT_MODES),
     )
     advertise = Setting("--advertise ADDR", "advertise this address instead, as behind NAT", parsers.REACHABLE_ADDRESS)
     port_range = Setting(

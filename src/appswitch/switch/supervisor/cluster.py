@@ -317,7 +317,7 @@ class Cluster:
         assert self.membership is not None
         settings = self.membership
         header_keys = tuple(keys.derive(secret, keys.HEADER) for secret in settings.ring.secrets)
-        node = LocalNode(settings.name, address, bind, settings.port_range, header_keys)
+        node = LocalNode(settings.name, address, bind, settings.port_range, header_keys, settings.label)
         if node != self.node:
             self.node = node
             if not self.pending:

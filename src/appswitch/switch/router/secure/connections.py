@@ -11,6 +11,7 @@ import json
 import os
 from collections.abc import Collection, Container
 from contextlib import suppress
+from ipaddress import IPv4Network
 from typing import NamedTuple
 
 from appswitch.control.paths import RunDir
@@ -31,18 +32,20 @@ class _RemoteSocket(NamedTuple):
     port: int
 
 
-def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[str]) -> int:
+def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[str], network: IPv4Network) -> int:
     """Reset the connections with hosts that are no longer members. Return how many could not be found.
 
     Those are being passed between processes. `members` has the members' tunnel addresses. `removed` has the removed
-    hosts' addresses outside the tunnel, which cleartext connections use.
+    hosts' addresses outside the tunnel, which cleartext connections use. `network` is the tunnel's range.
     """
     peers = _remote_sockets()
     remaining = {
-        inode for inode, peer in peers.items() if tunnel.is_tunnel_address(peer.address) and peer.address not in members
+        inode
+        for inode, peer in peers.items()
+        if tunnel.is_tunnel_address(peer.address, network) and peer.address not in members
     }
     if outside := {inode: peer for inode, peer in peers.items() if peer.address in removed}:
-        remaining |= _cleartext_inodes(run_dir, outside)
+        remaining |= _cleartext_inodes(run_dir, outside, network)
     for pid in procfs.processes() if remaining else ():
         with suppress(OSError):  # the process has exited
             thread = process.thread if (process := program_processes.find(pid)) else pid
@@ -63,8 +66,8 @@ def _reset(tid: int, number: int, inode: int) -> bool:
         os.close(fd)
 
 
-def count_cleartext(run_dir: RunDir) -> int:
-    return len(_cleartext_inodes(run_dir, _remote_sockets()))
+def count_cleartext(run_dir: RunDir, network: IPv4Network) -> int:
+    return len(_cleartext_inodes(run_dir, _remote_sockets(), network))
 
 
 def record_gateway_connections(run_dir: RunDir, members: Container[str]) -> None:
@@ -97,7 +100,7 @@ def _remote_sockets() -> dict[int, _RemoteSocket]:
     }
 
 
-def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket]) -> set[int]:
+def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket], network: IPv4Network) -> set[int]:
     """Return the inodes of the connections within the cluster that bypass the tunnel."""
     stored = [end for path in glob.glob(f"{glob.escape(run_dir.state)}/ends-*") for end in read_ends(path)]
     in_kernel = [connection.end for connection in kernel_sockets.connections(run_dir.table)]
@@ -115,5 +118,7 @@ def _cleartext_inodes(run_dir: RunDir, peers: dict[int, _RemoteSocket]) -> set[i
         return end.kind == REMOTE or by_gateway
 
     return {
-        inode for inode, peer in peers.items() if not tunnel.is_tunnel_address(peer.address) and is_within_cluster(peer)
+        inode
+        for inode, peer in peers.items()
+        if not tunnel.is_tunnel_address(peer.address, network) and is_within_cluster(peer)
     }

@@ -15,6 +15,7 @@ from collections.abc import Container
 from appswitch.cluster import keys
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
+from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.router.secure import tls
 from appswitch.switch.router.secure.identity import HostCredentials
@@ -45,7 +46,7 @@ async def enroll(
     request = certificates.make_request(Signer(stored.secret), name, signing.tunnel_key(stored.tunnel_secret))
     try:
         async with asyncio.timeout(TIMEOUT), tls.connect_to_authority(admin, pin) as link:
-            reply = await link.ask({"op": "enroll", "request": request, **proof})
+            reply = await link.ask({"op": "enroll", "request": request, "any_range": True, **proof})
             stored.authority, stored.statements = link.certificate, tls.byte_strings(reply, "statements")
             ring = Ring.of(reply.get("ring"))
     except (OSError, EOFError) as error:
@@ -74,6 +75,8 @@ def admit(identity: HostCredentials, message: tls.Message, ring: Ring, live_name
         host_name(request.name)
     except SwitchError as error:
         raise Untrusted(str(error)) from None
+    if ledger.authority.network != tunnel.DEFAULT_NETWORK and not message.get("any_range"):
+        raise Untrusted(f"{request.name} is too old for a cluster with --tunnel-range: upgrade AppSwitch there")
     existing, token = ledger.host(request.key), None
     match message:
         case {"token": bytes(secret)}:

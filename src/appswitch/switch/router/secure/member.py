@@ -78,7 +78,7 @@ class SecureMember:
     ) -> None:
         self.identity, self.ledger = identity, identity.ledger
         self._gossip_port, self._table, self._router = gossip_port, table, router
-        device = WireGuardDevice(trust_file.device_name(membership_path), tunnel.NETWORK)
+        device = WireGuardDevice(trust_file.device_name(membership_path), str(self.ledger.authority.network))
         self.mesh = Mesh(identity, device, tunnel.port_beside(gossip_port), lambda: router.here.bind)
         self.transport = tls.TlsTransport(identity, self._serve)
         self.exchange = LedgerSync(identity, self.transport, self.apply, lambda: router.ring, router.on_ring_received)
@@ -251,7 +251,9 @@ class SecureMember:
         others = (host for host in self.ledger.certified() if host.key != self.identity.host.key)
         removed_addresses = self._endpoint_addresses(others) - self._endpoint_addresses(self.identity.peers)
         with suppress(OSError):
-            remaining = await asyncio.to_thread(connections.reset_removed, self._run_dir, members, removed_addresses)
+            remaining = await asyncio.to_thread(
+                connections.reset_removed, self._run_dir, members, removed_addresses, self.ledger.authority.network
+            )
             # Repeat, because a starting switch adopts its programs and their connections a moment later.
             self._reset_rounds_left = self._reset_rounds_left - 1 if remaining or removed_addresses else 0
 
@@ -327,8 +329,10 @@ class SecureMember:
         results = await asyncio.gather(*(self.mesh.probe(host.address) for host in peers))
         contacted = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
         contacted |= {(host.name, relay.address[0]) for host in peers if (relay := self._table.relay(host.name))}
-        members = self.ledger.members
-        clear = {name for name, address in contacted if name in members and not tunnel.is_tunnel_address(address)}
+        members, network = self.ledger.members, self.ledger.authority.network
+        clear = {
+            name for name, address in contacted if name in members and not tunnel.is_tunnel_address(address, network)
+        }
         return {
             "down": [host.name for host, is_up in zip(peers, results, strict=True) if not is_up],
             "clear": sorted(clear),

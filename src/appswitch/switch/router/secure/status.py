@@ -53,6 +53,6 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
         "stage": STAGES[ledger.stage],
         "authority": fingerprint(ledger.authority.der),
         "hosts": [hosts[name] for name in sorted(hosts)],
-        "clear_connections": connections.count_cleartext(run_dir),
+        "clear_connections": connections.count_cleartext(run_dir, ledger.authority.network),
         "problems": problems,
     }
