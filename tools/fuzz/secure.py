@@ -78,7 +78,7 @@ def _identity() -> HostCredentials:
     """Return the credentials of the admin "me", with members "a" and "b". Copying avoids slow signature checks."""
     identity = copy(_IDENTITY)
     identity.tokens, identity.ledger = list(identity.tokens), copy(identity.ledger)
-    identity.ledger.statements = dict(identity.ledger.statements)
+    identity.ledger.statements, identity.ledger._hosts = dict(identity.ledger.statements), dict(identity.ledger._hosts)
     identity.ledger._entries = {kind: dict(entries) for kind, entries in identity.ledger._entries.items()}
     return identity
 

@@ -1,7 +1,8 @@
 """Issues and verifies a secure cluster's X.509 certificates. They are valid from 1950 to 9999, so clocks may be off.
 
 A host's certificate binds its name (the common name), its Ed25519 key, its tunnel address, and two URIs: `wireguard:`
-with its tunnel key in hex, and `token:` with the id of the token that admitted it.
+with its tunnel key in hex, and `token:` with the id of the token that admitted it. After version 0.3.0 two more may
+follow: `issuer:` identifies the admin host that issued it, and `absence:` has an ephemeral host's limit in seconds.
 """
 
 from __future__ import annotations
@@ -22,7 +23,8 @@ from appswitch.model import tunnel
 from appswitch.trust.signing import KEY_SIZE, Signer, Untrusted, is_signed, raw
 
 _NOT_BEFORE, _NOT_AFTER = datetime.datetime(1950, 1, 1), datetime.datetime(9999, 12, 31, 23, 59, 59)
-_WIREGUARD, _TOKEN = "wireguard:", "token:"
+_WIREGUARD, _TOKEN, _ISSUER, _ABSENCE = "wireguard:", "token:", "issuer:", "absence:"
+_ISSUER_SIZE = 8
 #: The DER bytes between the signed part and the signature: the algorithm, and the header of a 512-bit string.
 _ED25519_SIGNATURE = bytes.fromhex("300506032b6570034100")
 
@@ -45,6 +47,8 @@ class CertifiedHost(NamedTuple):
     token: str
     serial: int
     der: bytes
+    issuer: bytes = b""  # the `issuer_id` of the admin host
+    absence: int = 0  # if not 0, the host is removed after being absent for this many seconds
 
 
 class Authority:
@@ -66,9 +70,20 @@ class Authority:
         builder = _builder(name, name, signer.public, 1).add_extension(x509.BasicConstraints(True, 0), critical=True)
         return cls(builder.add_extension(usage, critical=True).sign(signer.key, None).public_bytes(Encoding.DER))
 
-    def issue(self, signer: Signer, request: CertificateRequest, address: str, token: str, serial: int) -> bytes:
+    def issue(
+        self,
+        signer: Signer,
+        request: CertificateRequest,
+        address: str,
+        token: str,
+        serial: int,
+        issuer: bytes = b"",
+        absence: int = 0,
+    ) -> bytes:
         """Return a new host certificate in DER. `signer` must hold the authority's key."""
-        uris = _WIREGUARD + request.tunnel_key.hex(), _TOKEN + token
+        uris = [_WIREGUARD + request.tunnel_key.hex(), _TOKEN + token]
+        uris += [_ISSUER + issuer.hex()] if issuer else []
+        uris += [f"{_ABSENCE}{absence}"] if absence else []
         names = [x509.IPAddress(IPv4Address(address)), *map(x509.UniformResourceIdentifier, uris)]
         return (
             _builder(_name(request.name), self.name, request.key, serial)
@@ -91,7 +106,9 @@ class Authority:
             [address] = map(str, names.get_values_for_type(x509.IPAddress))
             if not tunnel.is_tunnel_address(address, self.network):
                 raise ValueError(address)
-            return CertifiedHost(*_request(certificate), address, _uri(names, _TOKEN), certificate.serial_number, der)
+            token, serial = _uri(names, _TOKEN), certificate.serial_number
+            issuer, absence = bytes.fromhex(_uri(names, _ISSUER, "")), int(_uri(names, _ABSENCE, "0"))
+            return CertifiedHost(*_request(certificate), address, token, serial, der, issuer, absence)
 
     def export(self, signer: Signer) -> bytes:
         """Return the authority's certificate and private key, as PEM."""
@@ -102,7 +119,10 @@ class Authority:
         with _parsing("the file"):
             key = load_pem_private_key(exported, None)
         if not isinstance(key, Ed25519PrivateKey) or raw(key.public_key()) != self.key:
-            raise Untrusted("the file has the authority of another cluster")
+            raise Untrusted(
+                "the file has the authority of another cluster, or one that `trust rotate` has replaced: export it "
+                "again on an admin host"
+            )
         return Signer(key.private_bytes(Encoding.Raw, PrivateFormat.Raw, NoEncryption()))
 
 
@@ -121,6 +141,17 @@ def read_request(der: bytes) -> CertificateRequest:
         if not is_signed(request.key, b"", signed.tbs_certrequest_bytes, signed.signature):
             raise Untrusted("the certificate request is not signed by its key")
         return request
+
+
+def key_in(der: bytes) -> bytes:
+    """Return the public key of a certificate, without verifying it. Raises Untrusted if it is malformed."""
+    with _parsing("a host's certificate"):
+        return _key_of(x509.load_der_x509_certificate(der))
+
+
+def issuer_id(key: bytes) -> bytes:
+    """Return how certificates name the admin host that has this key."""
+    return key[:_ISSUER_SIZE]
 
 
 def pem(der: bytes) -> bytes:
@@ -160,8 +191,9 @@ def _alternative_names(signed: _Signed) -> x509.SubjectAlternativeName:
     return signed.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
 
 
-def _uri(names: x509.SubjectAlternativeName, scheme: str) -> str:
-    [match] = (uri for uri in names.get_values_for_type(x509.UniformResourceIdentifier) if uri.startswith(scheme))
+def _uri(names: x509.SubjectAlternativeName, scheme: str, *default: str) -> str:
+    uris = names.get_values_for_type(x509.UniformResourceIdentifier)
+    [match] = [uri for uri in uris if uri.startswith(scheme)] or default
     return match.removeprefix(scheme)
 
 

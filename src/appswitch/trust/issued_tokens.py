@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import hmac
+from collections import Counter
 from collections.abc import Container, Iterable
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
+from appswitch.trust.ledger import Ledger
 from appswitch.trust.signing import Untrusted
 
 MAX_TOKENS = 256
@@ -23,6 +25,7 @@ class IssuedToken(NamedTuple):
     hosts: str
     uses: int = 0
     revoked: bool = False
+    absence: int = 0  # if not 0, its hosts are ephemeral: they are removed after this many seconds of absence
 
     @property
     def id(self) -> str:
@@ -31,7 +34,7 @@ class IssuedToken(NamedTuple):
     @property
     def is_well_formed(self) -> bool:
         match self:
-            case (str(digest), int() | float(), int(), str(), int(), bool()):
+            case (str(digest), int() | float(), int(), str(), int(), bool(), int()):
                 return digest.isascii()
         return False
 
@@ -42,6 +45,16 @@ class IssuedToken(NamedTuple):
         if now >= self.expires:
             return "expired"
         return "used up" if 0 < self.max_uses <= self.uses else "valid"
+
+
+def reconciled(tokens: Iterable[IssuedToken], ledger: Ledger) -> list[IssuedToken]:
+    """Update tokens with the revocations and uses in the ledger, which a list restored from a backup may lack."""
+    revoked = ledger.burned_tokens() | ledger.revoked_tokens()
+    uses = Counter(host.token for host in ledger.certified())
+    return [
+        token._replace(revoked=token.revoked or token.id in revoked, uses=max(token.uses, uses[token.id]))
+        for token in tokens
+    ]
 
 
 def digest_of(secret: bytes) -> str:
