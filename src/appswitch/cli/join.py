@@ -29,6 +29,7 @@ COMMAND = Command(
     main,
     """
 `appswitch up --join TOKEN` starts a switch as a member. The switch saves its membership in a file of mode 0600, and
-`appswitch leave` removes that.""",
+`appswitch leave` removes that. A member that has lost the others, because all addresses have changed, finds them again
+with a new token.""",
     takes_args=True,
 )

@@ -9,7 +9,7 @@ from appswitch.cli.options import RUN_DIR, Command, Option, Values
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import LeaveCluster
-from appswitch.switch import membership, trust_file
+from appswitch.switch import identity_files, membership, trust_file
 
 
 def main(values: Values) -> int:
@@ -17,13 +17,15 @@ def main(values: Values) -> int:
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     if (connection := client.connect(run_dir, uid=uid)) is not None:
         with connection:
-            connection.request(LeaveCluster(force=values.flag("--force")))
-        return print_status("The switch has left its cluster.")
+            result = connection.request(LeaveCluster(force=values.flag("--force")))
+        return print_status(f"The switch has left its cluster. {(result or {}).get('remark', '')}".rstrip())
     membership_file = membership.file_path(run_dir, os.environ, uid)
     if not values.flag("--force"):
         trust_file.check_removable(membership_file)
-    if membership.remove(membership_file) | trust_file.remove(membership_file):  # not `or`: both must run
-        return print_status("The saved membership was removed: the next switch will not join a cluster.")
+    advice = identity_files.advice_on_leaving(membership_file)
+    if membership.remove(membership_file) | identity_files.remove(membership_file):  # not `or`: both must run
+        message = "The saved membership was removed: the next switch will not join a cluster."
+        return print_status(f"{message} {advice}".rstrip())
     raise SwitchError(f"no switch is up in {run_dir}, and no cluster membership is saved there")
 
 
@@ -37,6 +39,7 @@ COMMAND = Command(
     """
 `appswitch down` also leaves the cluster, but the next `appswitch up` rejoins it.
 
-In a secure cluster the host gives up its certificate. If its switch is down, the others are not notified: also
-run `appswitch members remove NAME` on an admin host.""",
+In a secure cluster the host gives up its certificate. If its switch is down or no member answers, it says so:
+then also run `appswitch members remove NAME` on an admin host. On a machine that was cloned from a member's disk, the
+certificate stays valid for the original.""",
 )

@@ -12,6 +12,7 @@ import os
 import re
 import socket
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field, fields, replace
 from ipaddress import IPv4Network
 from typing import Any, NamedTuple
@@ -29,6 +30,10 @@ from appswitch.switch import address_range
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, DEFAULT_TIMINGS, GOSSIP_PORT, ClusterSpec
 
 _STATE = "/var/lib/appswitch"
+#: A secure member's file has this key in place of "seeds". Versions up to 0.2.0 therefore refuse the file, instead of
+#: joining the other hosts without the tunnel.
+_SECURE_SEEDS = "secure_seeds"
+_MACHINE_IDS = ("/etc/machine-id", "/sys/class/dmi/id/product_uuid")
 MAX_SEEDS, MAX_PEERS = 16, 256
 #: Values of `SavedOption.origin`.
 FLAG, ENVIRONMENT = "flag", "environment"
@@ -91,6 +96,10 @@ class Membership:
     tunnel_mtu: int = 0
     #: One of `tunnel.PORT_MODES`, or "" for the cluster's default.
     tunnel_ports: str = ""
+    #: The `machine_digest` of the machine that got that identity.
+    machine: str = field(default="", compare=False)
+    #: True if this was read from a secure member's file that version 0.2.0 would accept. It is not saved.
+    needs_migration: bool = field(default=False, compare=False)
 
     def with_seeds(self, live: Sequence[Address]) -> Membership:
         """Put the live members first, but keep earlier ones: the live ones may never return after a shutdown."""
@@ -113,7 +122,7 @@ class Membership:
     def document(self) -> dict[str, Any]:
         """Return the JSON form, which is saved in the file and sent to the router."""
         nested = {"ring": self.ring.document(), "serf": self.serf and self.serf.document()}
-        return {item.name: getattr(self, item.name) for item in fields(self)} | nested
+        return {item.name: getattr(self, item.name) for item in fields(self) if item.name != "needs_migration"} | nested
 
     @classmethod
     def of(cls, document: Mapping[str, Any]) -> Membership:
@@ -139,6 +148,7 @@ class Membership:
             str(document.get("enrollment", "")),
             tunnel_mtu=int(document.get("tunnel_mtu", 0)),
             tunnel_ports=str(document.get("tunnel_ports", "")),
+            machine=str(document.get("machine", "")),
         )
 
 
@@ -259,6 +269,15 @@ def default_name(run_dir: RunDir) -> str:
     return f"{short}-{digits}"
 
 
+def machine_digest(membership_path: str) -> str:
+    """Return a value that usually differs on a machine that was cloned from this one's disk."""
+    digest = hashlib.sha256(os.fsencode(membership_path))
+    for path in _MACHINE_IDS:
+        with suppress(OSError), open(path, "rb") as file:
+            digest.update(file.read())
+    return digest.hexdigest()[:16]
+
+
 def file_path(run_dir: RunDir, environ: Mapping[str, str], uid: int) -> str:
     """Return the path of the file that saves a switch's membership across restarts. It contains the cluster's keys."""
     if run_dir != paths.user_run_dir(environ, uid):
@@ -275,7 +294,7 @@ def load(path: str) -> Membership | None:
         with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), encoding="utf-8") as file:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which has the cluster's key, belongs to another user: remove it")
-            return Membership.of(json.load(file))
+            return _from_file(json.load(file))
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
@@ -284,9 +303,19 @@ def load(path: str) -> Membership | None:
         raise SwitchError(f"{path}, which has the cluster's key, is damaged: {remedy}") from None
 
 
+def _from_file(document: Any) -> Membership:
+    if _SECURE_SEEDS in document:
+        return Membership.of(document | {"seeds": document[_SECURE_SEEDS], "secure": True})
+    membership = Membership.of(document)
+    return replace(membership, needs_migration=membership.secure)
+
+
 def save(path: str, membership: Membership) -> None:
     """Save the membership, readable only by this user. Raises OSError."""
-    storage.write_atomically(path, json.dumps(membership.document()).encode())
+    document = membership.document()
+    if membership.secure:
+        document[_SECURE_SEEDS] = document.pop("seeds")
+    storage.write_atomically(path, json.dumps(document).encode())
 
 
 def remove(path: str) -> bool:

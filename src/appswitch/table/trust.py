@@ -9,7 +9,11 @@ from appswitch.table.storage import TableStorage
 
 #: Kinds of records: where hosts enroll while a cluster is being secured, what has failed on a host, and which hosts it
 #: cannot reach through the tunnel.
-RECORD_KINDS = AUTHORITY, PROBLEMS, UNREACHED = "authority", "trust-problems", "tunnel-unreached"
+AUTHORITY, PROBLEMS, UNREACHED = "authority", "trust-problems", "tunnel-unreached"
+#: A kind of record in which a router that has left says what became of its certificate: a member has confirmed that it
+#: is `RETURNED`, or it stays valid because the host is `CLONED`.
+DEPARTURE, RETURNED, CLONED = "departure", "returned", "cloned"
+RECORD_KINDS = AUTHORITY, PROBLEMS, UNREACHED, DEPARTURE
 _AUTHORITY = b"authority"
 
 

@@ -62,16 +62,25 @@ class ClusterJoiner:
     async def join(self, seeds: list[Address], *, rejoin: bool) -> None:
         """Join and await the policy, or raise JoinError. With `rejoin`, retry silent seeds in the background."""
         started_at = asyncio.get_running_loop().time()
+        silent_address = None
         if self.tunnel:
+            # The token's address comes first. If all hosts have moved, it is the only one that is still right.
+            if seeds and not await self.tunnel.find_members_at(seeds[0]):
+                silent_address = seeds[0][0]
             seeds = self.tunnel.seeds()
         try:
-            if await self._contact(seeds, retry=self.tunnel is not None and not rejoin):
+            if await self._contact(seeds, retry=self.tunnel is not None and not rejoin and not silent_address):
                 self._replication.announce()
                 if (problem := await self._gate.require(started_at)) is not None:
                     raise JoinError(f"a member must enforce the cluster's policy, but this host {problem}")
         except Unreachable:
             if not rejoin and self.tunnel:
                 port = tunnel.port_beside(self._settings.gossip_port)
+                if silent_address:
+                    raise JoinError(
+                        f"no member answers, not even at the token's address {silent_address}, TCP port {port}: create "
+                        "a new token if that address has changed, or else check the switch and the firewall there"
+                    ) from None
                 raise JoinError(
                     f"no member answers through the tunnel: allow UDP to port {port} of the hosts, and all input on "
                     f"{tunnel.DEVICES}, then repeat this"
@@ -99,6 +108,8 @@ class ClusterJoiner:
             self._gate.seeds_tried()
             self._replication.announce()
 
+        if self.tunnel and self._settings.seeds:  # the first is that of any token in the settings
+            self._spawn(self.tunnel.find_members_at(self._settings.seeds[0]))
         await reconnect(self._members.node, self.seeds, on_attempt)
         self._gate.seeds_tried()
 

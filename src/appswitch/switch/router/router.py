@@ -43,12 +43,14 @@ from appswitch.switch.router.members import Members
 from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
+from appswitch.switch.router.secure.member import SecureMember
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.switch.router.serf import PORT_TAG, SerfMember
 from appswitch.switch.router.supervisor_channel import SupervisorChannel
 from appswitch.table import poke
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
+from appswitch.table.trust import CLONED, DEPARTURE, RETURNED
 from appswitch.text.number import whole
 from appswitch.trust.ledger import ENCRYPTING
 from appswitch.trust.row_signatures import RowSignatures
@@ -126,10 +128,23 @@ class Router:
             await self._stopping.wait()
         log.info("leaving the cluster")
         self._replication.announce()  # tell the others whether programs keep running on standby
-        serf_leave = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
-        await asyncio.gather(self._members.node.leave(_LEAVE_TIMEOUT), *serf_leave)
-        if self._trust.member is not None and not os.path.lexists(self._options.membership_path):  # it has left
-            await self._trust.member.leave()
+        member = self._trust.member
+        leaving = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
+        if member is None or not member.clones.has_seen_running:  # otherwise the other machine stays under this name
+            leaving.append(self._members.node.leave(_LEAVE_TIMEOUT))
+        await asyncio.gather(*leaving)
+        if member is not None and not os.path.lexists(self._options.membership_path):  # it has left for good
+            await self._give_up_certificate(member)
+
+    async def _give_up_certificate(self, member: SecureMember) -> None:
+        """Give up the certificate unless another machine may have it too, and record the outcome for the supervisor."""
+        machine = membership.machine_digest(self._options.membership_path)
+        if member.clones.has_seen_running or self._settings.machine not in ("", machine):
+            outcome: str | None = CLONED
+        else:
+            outcome = RETURNED if await member.leave() else None
+        with contextlib.suppress(OSError):  # the run directory is full
+            self._table.records.put(DEPARTURE, "", outcome)
 
     async def _start_gossip(self, host_queries: HostQueries) -> None:
         """Find this host's address, listen, and join if that is required. Raises JoinError or SwitchError."""
@@ -172,7 +187,7 @@ class Router:
                 undo.push_async_callback(self._serf.node.close)
             if options.must_join:
                 undo.push_async_callback(self._abandon_join)
-                await self._joiner.join(self._joiner.seeds, rejoin=options.rejoin)
+                await self._joiner.join(list(settings.seeds), rejoin=options.rejoin)
             undo.pop_all()
 
     async def _open_tunnel(self) -> None:

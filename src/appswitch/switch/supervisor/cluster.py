@@ -29,7 +29,7 @@ from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, Mana
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import LocalNode
-from appswitch.switch import address_range, membership, trust_file
+from appswitch.switch import address_range, identity_files, membership, trust_file
 from appswitch.switch.membership import Membership
 from appswitch.switch.settings.spec import ClusterSpec
 from appswitch.switch.supervisor.child import Child
@@ -37,6 +37,7 @@ from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table.store import Table
+from appswitch.table.trust import CLONED, DEPARTURE, RETURNED
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -45,6 +46,10 @@ _ROUTER_TIMEOUT = 20.0
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
     "at which other hosts reach this one"
+)
+_CERTIFICATE_KEPT = (
+    "Its disk is a clone, or has one, so the certificate stays valid for the other machine. If none is left, run "
+    "`appswitch members remove NAME` on an admin host."
 )
 
 
@@ -67,6 +72,8 @@ class Cluster:
         #: The members that were last known to be alive.
         self._join_seeds: list[membership.Address] = []
         self._leaving = False
+        #: What is left to do after the pending `leave`, unless the router notifies the others. None for an undone join.
+        self._leave_advice: str | None = None
         #: A join or a leave is in progress.
         self.pending = False
         self._timeout = Timer(context.loop, self._on_timeout)
@@ -149,13 +156,14 @@ class Cluster:
         self._check_ready(client)
         if not request.force:
             trust_file.check_removable(self.membership_path)
+        advice = identity_files.advice_on_leaving(self.membership_path)
         if self.membership is None:
-            removed = [membership.remove(self.membership_path), trust_file.remove(self.membership_path)]
-            if any(removed):
-                raise SwitchError("this switch is not in a cluster; its saved membership was removed")
+            if membership.remove(self.membership_path) | identity_files.remove(self.membership_path):  # both must run
+                removed = "this switch is not in a cluster; its saved membership was removed"
+                raise SwitchError(f"{removed}. {advice}" if advice else removed)
             raise SwitchError("this switch is not in a cluster")
         membership.remove(self.membership_path)
-        self._begin_leaving(None)
+        self._begin_leaving(None, advice)
         self._waiting.append(self._hold(client))
 
     def send_token(self, client: ControlClient, _: GetToken) -> None:
@@ -227,10 +235,10 @@ class Cluster:
             self._await_router(_ROUTER_TIMEOUT)
             self._children.send(self._router, messages.Join(list(settings.seeds), rejoin))
 
-    def _begin_leaving(self, failure: str | None) -> None:
+    def _begin_leaving(self, failure: str | None, advice: str | None = None) -> None:
         """Start leaving the cluster. `failure` is reported once this host has left."""
         self._file.cancel_retry()
-        self.failure = failure
+        self.failure, self._leave_advice = failure, advice
         self._leaving = True
         self._await_router(_ROUTER_TIMEOUT if self._router.alive else 0.0)
         self._children.dismiss(self._router)  # it leaves the cluster before it exits
@@ -278,7 +286,8 @@ class Cluster:
                 if self.pending:
                     self._fail(reason)
             case messages.Secured() if member and not self._leaving:
-                self._update(replace(member, secure=True, enrollment=""))
+                machine = member.machine or membership.machine_digest(self.membership_path)
+                self._update(replace(member, secure=True, enrollment="", machine=machine))
             case messages.RestartRouter():
                 self._router.request_exit()
             case messages.AddressChanged(address, bind) if member and not self._leaving:
@@ -309,6 +318,8 @@ class Cluster:
         if self._file.error and self._must_save:
             self._begin_leaving(f"this host has not joined, because a restart would undo it; {self._file.error}")
         else:
+            with suppress(SwitchError):  # the router repeats this when it next saves its keys, and reports a failure
+                identity_files.commit(self.membership_path)
             self._confirm_keys()
             self._finish(None)
 
@@ -403,15 +414,19 @@ class Cluster:
         self.membership, self._leaving = None, False
         self._keeper.drop("cluster")
         with closing(Table(self._run_dir.table)) as table:
+            departure = table.records.get(DEPARTURE, "")
             table.forget_cluster()
         self.node = LocalNode()
         self._broadcast_node()
         try:
-            trust_file.remove(self.membership_path)
+            if self._leave_advice is None:
+                identity_files.discard_join(self.membership_path)
+            else:
+                identity_files.remove(self.membership_path)
         except SwitchError as error:
             self.failure = self.failure or f"this switch has left its cluster, but {error}"
         log.info("this switch has left its cluster")
-        self._finish(self.failure)
+        self._finish(self.failure, {RETURNED: "", CLONED: _CERTIFICATE_KEPT}.get(departure, self._leave_advice or ""))
 
     def _store_in_keeper(self) -> None:
         assert self.membership is not None
@@ -422,13 +437,14 @@ class Cluster:
         self._store_in_keeper()
         self._file.save(self.membership)
 
-    def _finish(self, failure: str | None) -> None:
-        """Finish the pending join or leave, and reply to the clients that wait for it."""
+    def _finish(self, failure: str | None, remark: str = "") -> None:
+        """Finish the pending join or leave, and reply to the clients that wait for it. `remark` is about a leave."""
         self.failure, self.pending, self._must_save = failure, False, False
         self._timeout.cancel()
         waiting, self._waiting = self._waiting, []
         for client in waiting:
-            reply = {"ok": True, "result": self._join_result()} if failure is None else {"ok": False, "error": failure}
+            result = {"remark": remark} if remark else self._join_result()
+            reply = {"ok": True, "result": result} if failure is None else {"ok": False, "error": failure}
             self._control.reply(client, reply)
             client.sock.close()
 

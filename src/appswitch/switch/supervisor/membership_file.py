@@ -31,7 +31,8 @@ class MembershipFile:
 
     def load(self) -> None:
         try:
-            self._saved = membership.load(self._path)
+            saved = membership.load(self._path)
+            self._saved = None if saved is not None and saved.needs_migration else saved
         except SwitchError:
             self._saved = None  # the next save replaces it
 

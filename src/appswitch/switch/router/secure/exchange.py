@@ -66,6 +66,19 @@ class LedgerSync:
             return "it does not answer"
         return None
 
+    async def sync_at(self, address: str, port: int) -> bool:
+        """Sync with whichever member is at this address, which the ledger may lack. Return whether that succeeded."""
+        try:
+            async with asyncio.timeout(TIMEOUT), self._transport.connect_at(address, port) as link:
+                host = self._ledger.authority.host(link.certificate)
+                if host.key != self._identity.host.key:
+                    await self._merge({}, certificate_statement(host.der))
+                    self._require_members(host)
+                    await self._as_client(link, host, ())
+        except tls.ERRORS:
+            return False
+        return True
+
     async def _as_client(self, link: tls.TlsConnection, host: CertifiedHost, new_statements: Sequence[bytes]) -> None:
         ledger = self._ledger
         statements = [*ledger.about(self._identity.host.key), *new_statements]

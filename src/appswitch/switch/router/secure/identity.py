@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from appswitch.control.errors import SwitchError
-from appswitch.switch import trust_file
+from appswitch.switch import identity_files, trust_file
 from appswitch.switch.membership import Membership
 from appswitch.switch.trust_file import TrustState
 from appswitch.trust import signing
@@ -81,6 +81,7 @@ class HostCredentials:
         stored.authority_secret = self.admin.secret if self.admin else b""
         stored.statements, stored.tokens = list(self.ledger.statements.values()), list(map(list, self.tokens))
         stored.others, stored.is_removed = len(self.peers), not self.is_member
+        self._membership_path = identity_files.path_for_saving(self._membership_path, stored.label)
         trust_file.save(self._membership_path, stored)
 
 

@@ -14,6 +14,7 @@ import random
 import socket
 from collections.abc import Coroutine, Iterable
 from contextlib import suppress
+from functools import partial
 from typing import Any, Protocol
 
 from appswitch.cluster.ring import Ring
@@ -24,7 +25,7 @@ from appswitch.model import tunnel
 from appswitch.switch import trust_file
 from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses
 from appswitch.switch.policy.exchange import HEAD
-from appswitch.switch.router.secure import connections, enrollment, tls
+from appswitch.switch.router.secure import clones, connections, enrollment, tls
 from appswitch.switch.router.secure.exchange import LedgerSync
 from appswitch.switch.router.secure.identity import HostCredentials, removal_message
 from appswitch.switch.router.secure.mesh import DOWN, UNKNOWN, UP, Mesh
@@ -82,6 +83,8 @@ class SecureMember:
         self.mesh = Mesh(identity, device, tunnel.port_beside(gossip_port), lambda: router.here.bind)
         self.transport = tls.TlsTransport(identity, self._serve)
         self.exchange = LedgerSync(identity, self.transport, self.apply, lambda: router.ring, router.on_ring_received)
+        report_clone = partial(self._set_problem, "clone")
+        self.clones = clones.CloneWatch(identity, self.transport, lambda: router.here.address, report_clone)
         self._lock = asyncio.Lock()
         self._applied_digest = b""
         self._peers: list[CertifiedHost] = identity.peers
@@ -94,6 +97,8 @@ class SecureMember:
 
     async def open(self, wildcard: str, *, wait: bool) -> None:
         """Start the tunnel and TLS, or raise SwitchError. Announce our endpoint; `wait` briefly awaits answers."""
+        if wait:
+            await self.clones.refuse_start(self._router.here.bind)
         port, family = tunnel.port_beside(self._gossip_port), socket.AF_INET6 if ":" in wildcard else socket.AF_INET
         try:
             listener = socket.create_server((wildcard, port), family=family, backlog=tls.MAX_CONNECTIONS)
@@ -121,6 +126,9 @@ class SecureMember:
         self._router.spawn(introduce())
         with suppress(TimeoutError):
             await asyncio.wait_for(introduced.wait(), INTRODUCTION_TIMEOUT if wait else 0)
+        if wait and self._reached:  # the members may know a later endpoint than the trust file
+            await self.clones.refuse_start(self._router.here.bind)
+        self._router.spawn(self.clones.watch())
         for address, _ in self.seeds():
             self._router.spawn(self.mesh.probe(address))
         self._router.spawn(self._maintain())
@@ -132,6 +140,13 @@ class SecureMember:
             (host.address, announced.gossip_port) for host in peers if (announced := self.ledger.endpoint(host.key))
         ]
         return random.sample(addresses, min(len(addresses), MAX_SEEDS))
+
+    async def find_members_at(self, address: Address) -> bool:
+        """Exchange endpoints with the member at a gossip address, then with all others. Return whether it answered."""
+        if not await self.exchange.sync_at(address[0], tunnel.port_beside(address[1])):
+            return False
+        self._router.spawn(self.exchange.sync_all(reached=self._reached))
+        return True
 
     def outer_addresses(self, names: list[str]) -> list[Address]:
         """Return the gossip addresses of these members outside the tunnel."""
@@ -174,6 +189,8 @@ class SecureMember:
         """Add this host's endpoint to the ledger if it has changed, or `always`. Return whether it was added."""
         identity, address = self.identity, self._router.here.address
         current = HostEndpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
+        if address:
+            self.clones.before_announcing(current)
         if not address or (current == self.ledger.endpoint(identity.host.key) and not always):
             return False
         try:
@@ -184,12 +201,13 @@ class SecureMember:
         self._set_problem("address", None)
         return True
 
-    async def leave(self) -> None:
-        """Give up the certificate, so that this host's name becomes available again."""
+    async def leave(self) -> bool:
+        """Give up the certificate, so that this host's name becomes available again. Return whether a member knows."""
         self.problems["removed"] = "this host has left"
         with suppress(TimeoutError):
             async with asyncio.timeout(INTRODUCTION_TIMEOUT):
                 await self.exchange.sync_all([statements.removal(self.identity.signer, self.identity.host.key)])
+        return not self.identity.is_member  # a member that has the statement sends it back
 
     async def apply(self) -> str | None:
         """Put the ledger into effect. Return an error message or None. Cancelling the caller does not stop this."""
@@ -315,6 +333,8 @@ class SecureMember:
             if problem := await self.apply():
                 raise Untrusted(f"the admin {problem}")
             await link.send({"statements": [*self.ledger.statements.values()], "ring": self._router.ring.document()})
+        elif message.get("op") == clones.OP:
+            await self.clones.serve(link, message)
         elif message.get("op") == "sync":
             await self.exchange.serve(link, message)
         elif message.get("op") == "check" and self.ledger.is_member(self.ledger.authority.host(link.certificate).key):

@@ -14,7 +14,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any
 
 import msgpack
@@ -132,6 +132,10 @@ class TlsTransport:
             if self._identity.ledger.authority.host(link.certificate).key != host.key:
                 raise Untrusted(f"another member is at {endpoint.address}")
             yield link
+
+    def connect_at(self, address: str, port: int) -> AbstractAsyncContextManager[TlsConnection]:
+        """Connect to whichever certified host is at this address. The caller must check who that is."""
+        return _connect((address, port), self._client, "")
 
     async def accept(self, listener: socket.socket) -> None:
         """Accept and serve connections until cancelled."""

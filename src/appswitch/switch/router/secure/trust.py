@@ -24,7 +24,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
 from appswitch.linux import wireguard
 from appswitch.model import tunnel
-from appswitch.switch import trust_file
+from appswitch.switch import identity_files, trust_file
 from appswitch.switch.membership import FOUNDER, Membership
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.commands import Commands
@@ -73,7 +73,7 @@ class Trust:
         """Load or request any certificate that this host needs, or raise SwitchError. Return any key ring received."""
         settings, ring = self._settings, None
         if settings.enrollment == FOUNDER:
-            self._identity = HostCredentials.create_authority(self._membership_path, self._host_keys(), settings.name)
+            self._identity = HostCredentials.create_authority(*self._keys_for_join(), settings.name)
             self._identity.ledger.add(ledger.stage_statement(self._identity.require_admin("found"), ledger.ENFORCED))
             self._identity.save()
         elif settings.enrollment:  # a join token
@@ -81,9 +81,10 @@ class Trust:
             address, port = token.addresses[0]
             admin, proof = (address, tunnel.port_beside(port)), {"token": token.secret}
             self._identity, ring = await enrollment.enroll(
-                self._membership_path, self._host_keys(), settings.name, admin, token.pin, proof
+                *self._keys_for_join(), settings.name, admin, token.pin, proof
             )
         else:
+            identity_files.commit(self._membership_path)  # in case a crash has interrupted that
             self._identity = load(self._membership_path, settings)
         if self._identity is not None and self._identity.host.name != settings.name:
             raise SwitchError(
@@ -93,6 +94,12 @@ class Trust:
         if starting and self._identity is not None and not self._identity.is_member:
             raise SwitchError(removal_message(self._identity))
         return ring
+
+    def _keys_for_join(self) -> tuple[str, TrustState]:
+        """Return the path beside which to save a new identity without replacing an existing one, and its keys."""
+        keys, path = self._host_keys(), identity_files.path_for_join(self._membership_path)
+        earlier = None if keys.authority else trust_file.load(path)
+        return path, earlier if earlier is not None and earlier.label == keys.label else keys
 
     def _host_keys(self) -> TrustState:
         """Return the keys of an earlier attempt in this cluster, or new ones. Raises SwitchError if it cannot join."""
