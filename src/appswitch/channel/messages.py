@@ -303,6 +303,14 @@ class TrustRequest(Message, op="trust_request"):
 # Router to supervisor
 
 
+class Release(Message, op="release"):
+    """A client's request to release reservations (see `ReleaseReservations`). Answered like `KeyRequest`."""
+
+    number: int
+    targets: list[str]
+    host: str
+
+
 class Secured(Message, op="secured"):
     """This host has a certificate, and its programs' traffic uses the tunnel."""
 

@@ -23,7 +23,7 @@ GROUPS = {
     "See services and traffic": ("services", "inspect", "flows", "events", "top", "ui"),
     "Control access": ("policy", "denials", "resolve"),
     "Operate the switch": ("up", "down", "status", "config", "logs", "doctor", "daemon"),
-    "Connect hosts": ("token", "join", "members", "leave", "trust", "key"),
+    "Connect hosts": ("token", "join", "members", "leave", "reservations", "trust", "key"),
     "Run containers": ("container", "kubernetes"),
     "Other": ("apparmor", "completion", "version"),
 }
@@ -60,6 +60,7 @@ EXAMPLES = {
     "token": ("", "--ttl 1h --uses 3 --host 'web-*'", "list"),
     "trust": ("", "init", "enforce", "export authority.pem"),
     "join": ("TOKEN",),
+    "reservations": ("", "release db", "release --host web-3"),
     "members": ("", "remove web-3"),
     "leave": ("",),
     "key": ("list",),

@@ -28,7 +28,9 @@ def main(values: Values) -> int:
         ("client", f"{client_name}, {', '.join(client['tags']) or 'no tags'}"),
         *((f"port {port['port']}", _format_verdict(port)) for port in ports),
     ]
-    if not ports:
+    if host := result.get("reserved_for"):
+        summary.append(("reserved", f"for the host {host}, so clients are refused: see `appswitch reservations`"))
+    elif not ports:
         summary.append(("ports", "none: it has no listener"))
     instances = []
     for port in ports:
@@ -65,7 +67,8 @@ connection. A socket that cannot be replaced by a Unix socket uses TCP instead (
 
 Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
 
-JSON: {name, vip, client: {program, name, part, vip, tags: [text]}, ports: [{port, decision: allowed | denied |
+JSON: {name, vip, reserved_for (an absent host of a secure cluster, or null),
+client: {program, name, part, vip, tags: [text]}, ports: [{port, decision: allowed | denied |
 refused | outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null),
 balance, instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
     takes_args=True,

@@ -20,9 +20,11 @@ from appswitch.cluster.replica import Effects, Replica, first_epoch
 from appswitch.cluster.ring import Ring
 from appswitch.model import capabilities
 from appswitch.model.address import is_link_local, unpack
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Claim
+from appswitch.model.reservation import MAX_NAME_LENGTH, Reservation
 from appswitch.model.service import Service
-from appswitch.table import codec, gateways, poke
+from appswitch.table import codec, gateways, poke, sandboxes
 from appswitch.table.policy import CAPABILITIES, USERS
 from appswitch.table.records import STANDBY, RecordName
 from appswitch.table.store import BATCH_SIZE, Table
@@ -76,6 +78,9 @@ class Mirror:
         self._last_seen: dict[str, tuple[tuple[int, int], LastSeen]] = {}  # cached, with the rows' version
         self._only_kinds: Container[str] | None = None  # the record kinds that `restrict` allows, if it is in force
         self._row_check = ownership.RowCheck(table.policy.owners(), table.policy.claimant)
+        #: In a secure cluster, this is called before a host's rows are written, with the names and addresses that each
+        #: will have, by key. If it raises OSError, the rows are written later.
+        self.on_names: Callable[[str, Mapping[bytes, set[Reservation]]], None] | None = None
 
     def restrict(self, kinds: Container[str]) -> None:
         """Exchange nothing that a connection needs: no services or relay addresses, and only these kinds of records."""
@@ -219,6 +224,13 @@ class Mirror:
         """Whether the table has everything that was received."""
         return not (self._pending or self._unwritten)
 
+    def complete_epochs(self) -> dict[str, int]:
+        """Return the epoch of each other live host of which the table has everything that was received."""
+        if self._only_kinds is not None:
+            return {}
+        hosts = self.replica.versions().keys() - {self.me, *self._pending, *self._unwritten}
+        return {host: self.replica.version(host)[0] for host in hosts if self.replica.known(host)}
+
     def retry(self) -> None:
         """Queue the rows again that could not be written."""
         unwritten, self._unwritten = self._unwritten, {}
@@ -279,6 +291,9 @@ class Mirror:
                 log.warning("rejected a row of host %s: %s", host, error)
             except OSError as error:  # a large record must not hold up the other rows
                 self._postpone(host, [key], error)
+        if claims and self.on_names is not None:
+            names = {vip: {Reservation(host, claim.name or "", vip) for claim in claims[vip]} for vip in claims}
+            self.on_names(host, {rows.claims_key(vip): names[vip] for vip in names})
         if services:
             self._table.apply_host_changes(host, services)
         if claims:
@@ -333,6 +348,9 @@ class Mirror:
             if value is not None and _is_accepted(host, self._row_check.record(host, name[0], rows.decode(value))):
                 checked = value
         finally:
+            if name[0] == sandboxes.KIND and self.on_names is not None:
+                box = None if checked is None else Sandbox.from_record(host, rows.decode(checked))
+                self.on_names(host, {rows.record_key(name): _aliases(box) if box else set()})
             has_changed = self._table.records.apply(host, {name: checked})
             if has_changed and name[0] == USERS and self._row_check.owners:
                 self._queue(host, ownership.subject_to_owners(self.replica.rows(host)))
@@ -361,6 +379,12 @@ def _is_accepted(host: str, refusal: str | None) -> bool:
     if refusal is not None:
         log.warning("ignoring a row of host %s: %r", host, refusal)
     return refusal is None
+
+
+def _aliases(box: Sandbox) -> set[Reservation]:
+    """Return the short names of a sandbox's containers."""
+    aliases = (alias for alias in box.aliases if alias.isascii() and len(alias) <= MAX_NAME_LENGTH)
+    return {Reservation(box.host, alias, box.vip) for alias in aliases}
 
 
 def _capabilities(known: Mapping[bytes, bytes]) -> list[str]:

@@ -46,6 +46,9 @@ class ListMembers(ControlRequest, op="members"): ...
 class ListDenials(ControlRequest, op="denials"): ...
 
 
+class ListReservations(ControlRequest, op="reservations"): ...
+
+
 class ListPrograms(ControlRequest, op="ps"):
     """Lists this host's programs, their open connections, or the processes that listen on a port."""
 
@@ -254,6 +257,13 @@ class JoinCluster(ControlRequest, op="join"):
 
 class LeaveCluster(ControlRequest, op="leave"):
     force: bool = False
+
+
+class ReleaseReservations(ControlRequest, op="release"):
+    """Releases the reservations of these names and addresses, or else all. `host` limits that to one host's."""
+
+    targets: Sequence[str] = ()
+    host: str = ""
 
 
 class GetToken(ControlRequest, op="token"): ...

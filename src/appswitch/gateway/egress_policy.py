@@ -11,6 +11,7 @@ from appswitch.gateway.context import Context
 from appswitch.linux.routes import is_routed
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party, outsider
+from appswitch.model.reservation import refusal_reason
 from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
 
 
@@ -33,6 +34,8 @@ class EgressPolicy:
             rule = "a gateway does not connect to its own host"  # the host's firewall trusts local traffic
         elif destination in self._virtual_range or table.names_of(vip_behind(destination)) is not None:
             rule = "a virtual IP is not outside"
+        elif (reservation := table.reservations.at(vip_behind(destination))) is not None:
+            rule = refusal_reason(reservation.host)
         elif (verdict := table.policy.access().verdict(client, outsider(destination), port, proto)).allowed:
             return None
         else:

@@ -128,6 +128,8 @@ class RouteMaps:
     def _routes(self, client: HookedProgram, vip: bytes, rows: list[Service]) -> routes.RouteEntries:
         self._heartbeat()
         claimed = self._table.names_of(vip) is not None
+        if not claimed and self._table.reservations.at(vip) is not None and vip != client.identity.vip:
+            return routes.for_reserved_address(vip)
         if not (claimed or rows):
             return routes.for_engine_address(vip) if self._table.sandboxes.at(vip, None) else {}
 

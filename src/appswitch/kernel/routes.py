@@ -78,6 +78,11 @@ def for_engine_address(address: bytes) -> RouteEntries:
     return {key(address): _WORKER}
 
 
+def for_reserved_address(address: bytes) -> RouteEntries:
+    """Return the route for an address that stays reserved for a host of a secure cluster."""
+    return {key(address): layout.plain_route(REFUSE, errno.EHOSTUNREACH)}
+
+
 def _route(client: Identity, decision: Decision, gate_id: GateLookup) -> bytes:
     if isinstance(decision, Deny | Refuse):
         return layout.plain_route(REFUSE, decision.error)

@@ -4,8 +4,8 @@ Add a name for each feature that an older switch would ignore or misread.
 """
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
-OWNERS = "owners"
-CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS)
+OWNERS, RESERVATIONS = "owners", "reservations"
+CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS, RESERVATIONS)
 
 
 def of_host(announcement: object) -> frozenset[str]:

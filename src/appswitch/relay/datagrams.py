@@ -295,8 +295,8 @@ class UdpRouter:
             if hop.flow.checked_version == (version := self._table.version()):
                 return True
             hop.flow.checked_version = version
-            # A program may have claimed the address since.
-            return self._table.names_of(packets.table_form(packet.destination)) is None
+            address = packets.table_form(packet.destination)  # which may have been claimed or reserved since
+            return self._table.names_of(address) is None and self._table.reservations.at(address) is None
         is_failing = isinstance(to, RelayProgram | RemotePeer) and to.failing
         if not is_failing or hop.flow.checked_version == self._table.version():
             return True

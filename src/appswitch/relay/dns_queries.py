@@ -13,7 +13,8 @@ from appswitch.dns import message as dns
 from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, WithAliases, WithExpectedNames
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
-from appswitch.model.address import unpack
+from appswitch.model.address import ANY, pack, unpack
+from appswitch.model.identity import Identity, vip_behind
 from appswitch.relay.dns_recording import DnsRecording
 from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
@@ -25,6 +26,7 @@ log = logging.getLogger("appswitch.relay")
 
 #: A callback that receives the answer, or None if the query is dropped.
 Deliver = Callable[[bytes | None], None]
+_UNKNOWN_ASKER = Identity(None, ANY, (), 0, named=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,6 +46,37 @@ class _ScopedDirectory:
     def serves(self, name: str, protocol: int, port: int) -> bool:
         match = self.find(name)
         return match is not None and self.directory.serves(match.name, protocol, port)
+
+
+@dataclass(frozen=True, slots=True)
+class _WithReservedNames:
+    """A directory in which the names that stay reserved for other hosts resolve too, so that no resolver looks outside.
+
+    Connections to their addresses are refused.
+    """
+
+    known: NameDirectory
+    table: Table
+    asker: RelayProgram | None
+
+    def addresses(self, name: str) -> list[str] | None:
+        return self.known.addresses(name) or self._reserved_addresses(name)
+
+    def names(self, address: str) -> list[str]:
+        if known := self.known.names(address):
+            return known
+        reservation = self.table.reservations.at(vip_behind(pack(address)))
+        return [reservation.name] if reservation is not None and reservation.name else []
+
+    def serves(self, name: str, protocol: int, port: int) -> bool:
+        if self.known.serves(name, protocol, port):
+            return True
+        return self._reserved_addresses(name) is not None and self.known.addresses(name) is None
+
+    def _reserved_addresses(self, name: str) -> list[str] | None:
+        identity, container = (self.asker.identity, self.asker.container) if self.asker else (None, None)
+        reservation = names.reserved(self.table, name, identity or _UNKNOWN_ASKER, container)
+        return None if reservation is None else [unpack(reservation.address)]
 
 
 class DnsQueries:
@@ -79,7 +112,7 @@ class DnsQueries:
         """
         submit = partial(self._resolvers.submit, program_id=program_id, program=asker, over_tcp=over_tcp, server=server)
         try:
-            decision = self._decide(query, self._view(asker, self._find), over_tcp=over_tcp)
+            decision = self._decide(query, self._view(asker, self._find, with_reserved=True), over_tcp=over_tcp)
             is_fallback = False  # whether the container engine's DNS is asked first, and the table only if that fails
             if isinstance(decision, Reply) and asker is not None and asker.engine_first:
                 override = self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp)
@@ -104,17 +137,21 @@ class DnsQueries:
         return None
 
     def _view(
-        self, asker: RelayProgram | None, find: Callable[[RelayProgram, str], names.Match | None]
+        self,
+        asker: RelayProgram | None,
+        find: Callable[[RelayProgram, str], names.Match | None],
+        *,
+        with_reserved: bool = False,
     ) -> NameDirectory:
         """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its aliases."""
-        if asker is None:
-            return self._directory
         view = self._directory
-        if asker.identity is not None:
+        if asker is not None and asker.identity is not None:
             view = _ScopedDirectory(view, partial(find, asker))
-        if asker.expected_names:
+        if asker is not None and asker.expected_names:
             view = WithExpectedNames(view, asker.expected_names)
-        return WithAliases(view, asker.aliases) if asker.aliases else view
+        if with_reserved:
+            view = _WithReservedNames(view, self._table, asker)
+        return WithAliases(view, asker.aliases) if asker is not None and asker.aliases else view
 
     def _find(self, asker: RelayProgram, name: str) -> names.Match | None:
         """Return what the name means to the asker, or None if it is unknown or ambiguous."""

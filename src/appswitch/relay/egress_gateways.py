@@ -35,7 +35,7 @@ class DatagramGateways:
 
     def __init__(self, table: Table, relays: PeerRelays) -> None:
         self._relays, self._gateways = relays, EgressGateways(table, UDP)
-        self.all = self._gateways.all
+        self.all, self._trust = self._gateways.all, table.trust
         #: The gateways, presented as a list of DNS servers.
         self.resolvers = resolv_conf.parse("")
         self._queries: dict[int, OnResponse] = {}
@@ -46,6 +46,11 @@ class DatagramGateways:
         self.available = bool(rows)
         servers = tuple((socket.AF_UNSPEC, PeerEndpoint(row.real, row.epoch)) for row in balance.usable(rows) or rows)
         self.resolvers = dataclasses.replace(self.resolvers, servers=servers, rotate=True)
+
+    @property
+    def are_cut_off(self) -> bool:
+        """Whether a secure cluster has no gateway. Queries that would use one must then not leave in the clear."""
+        return not self.available and self._trust.authority() is not None
 
     def pick(self, rows: Sequence[Service], program: int, vip: bytes, destination: bytes) -> Service:
         """Choose one of these gateways for a new conversation, and remember the choice for the program."""

@@ -56,6 +56,8 @@ class Resolvers:
         chosen = self._chosen_server(program, server, over_tcp)
         if isinstance(chosen, Deny):
             deliver(dns.error(query, dns.REFUSED))
+        elif chosen is None and program and program.by_gateway and self._gateways and self._gateways.are_cut_off:
+            deliver(dns.error(query, dns.SERVFAIL))
         elif chosen is None or program is None:
             self._submit(self._default_forwarder(program), query, program_id, over_tcp, deliver)
         else:

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from appswitch.control.errors import SwitchError
 from appswitch.linux import storage
-from appswitch.switch import membership, trust_file
+from appswitch.switch import membership, reservation_file, trust_file
 
 _STAGED_SUFFIX = ".joining"
 
@@ -65,7 +65,7 @@ def discard_join(membership_path: str) -> None:
 def remove(membership_path: str) -> bool:
     """Delete the identity and all that belongs to it. Return whether there was one. Raises SwitchError."""
     _remove(trust_file.path_beside(staging_path(membership_path)))
-    _remove(trust_file.path_beside(membership_path, "reservations"))
+    _remove(reservation_file.path_beside(membership_path))
     return trust_file.remove(membership_path)
 
 

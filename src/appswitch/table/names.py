@@ -17,6 +17,7 @@ from appswitch.model.containers.container import Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity, Tags, vip_behind
 from appswitch.model.policy.groups import check
+from appswitch.model.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.states import OPEN
 from appswitch.table.store import Table
@@ -76,6 +77,28 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
     return sorted(by_vip.values())
 
 
+def reserved(table: Table, name: str, client: Identity, container: Container | None) -> Reservation | None:
+    """Return the reservation of a name for which `matches` has found nothing, with the address to answer.
+
+    A name that a live program has, but that is hidden from the client or ambiguous, is not reserved.
+    """
+    for full_name in _full_names(name, client, container):
+        for reservation in table.reservations.named(full_name):
+            claims, boxes = table.claims(reservation.address), table.sandboxes.with_alias(full_name)
+            if any(claim.name == full_name for claim in claims) or any(box.host == reservation.host for box in boxes):
+                if (vip := vip_for(table, name, client, container)) is not None:  # its host has only just returned
+                    return reservation._replace(address=vip)
+            else:
+                return reservation._replace(address=NOWHERE) if claims else reservation
+    return None
+
+
+def _full_names(name: str, client: Identity, container: Container | None) -> list[str]:
+    """Return the name in each of the client's projects, and then as it is."""
+    projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
+    return [*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name]
+
+
 def overrides_engine(table: Table, name: str, client: Identity, container: Container) -> bool:
     """Return whether to override the engine's DNS with the virtual IP, for balancing, health or remote instances."""
     match = None if container.in_pod else _exact_match(table, name, client, container)
@@ -100,8 +123,7 @@ def _networks(sandbox: Sandbox) -> set[str]:
 
 def _exact_match(table: Table, name: str, client: Identity, container: Container | None) -> Match | None:
     """Look up the name in the client's project, and then as it is. Skip names that are hidden from the client."""
-    projects = () if container is None else engine_tags.values(client.tags, engine_tags.PROJECT)
-    for full_name in (*(f"{name}.{engine_tags.as_label(project)}" for project in projects), name):
+    for full_name in _full_names(name, client, container):
         vip = table.vip_of(full_name)
         if vip is None or (full_name != name and not _may_answer_to(table, name, _claimants(table, vip))):
             continue

@@ -4,6 +4,7 @@ A destination address is one of these:
 - a program's virtual IP, or loopback, which stands for the caller's own virtual IP;
 - the address that a container engine gave to a *sandbox*, which is a container's or pod's network namespace;
 - a Kubernetes ClusterIP;
+- in a secure cluster, an address that stays reserved for a host that is away;
 - any other address, which is outside AppSwitch.
 
 TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `Routes.lookup` and `Routes.decide`.
@@ -15,6 +16,7 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from appswitch.linux.routes import is_routed
+from appswitch.model.identity import vip_behind
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Translate
@@ -62,7 +64,7 @@ class Routes:
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
             listeners = table.sandboxes.visible(client, caller.container, listeners, visible_address)
         destination = self.lookup(caller, address, port, TCP, list(filter(is_live, listeners)), known=is_in_use)
-        if destination.is_vip:
+        if destination.is_vip or destination.reserved_for:
             return self.decide(caller, destination, access), Dependencies((vip,))
 
         depends_on = [vip]
@@ -90,6 +92,8 @@ class Routes:
         """
         if known or vip_and_destination(caller.identity, address)[0] == caller.identity.vip:  # or the caller itself
             return Lookup(address, port, protocol, rows, is_vip=True)
+        if (reservation := self._table.reservations.at(vip_behind(address))) is not None:
+            return Lookup(address, port, protocol, reserved_for=reservation.host)
         own = self._table.sandboxes.of(caller.container)
         target = self._table.sandboxes.at(address, own)
         gateways = self._gateways() if caller.egress == "gateway" else ()

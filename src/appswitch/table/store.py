@@ -34,6 +34,8 @@ from appswitch.table.instance_states import Marks
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import DRAINED, Records
+from appswitch.table.reservations import KIND as NOTICES
+from appswitch.table.reservations import ReservationTable
 from appswitch.table.sandboxes import SandboxTable
 from appswitch.table.storage import TableStorage, put_or_delete, translate_error, with_prefix
 from appswitch.table.trust import RECORD_KINDS, TrustTable
@@ -111,6 +113,7 @@ class Table:
         self.sandboxes = SandboxTable(storage, self.records, self.program)
         self.cluster_ips = ClusterIps(storage)
         self.trust = TrustTable(storage)
+        self.reservations = ReservationTable(storage)
 
     def close(self) -> None:
         self._storage.close()
@@ -135,10 +138,11 @@ class Table:
             return self._generations.of(vip, txn)
 
     def address_generations(self, more: Iterable[bytes] = ()) -> dict[bytes, int]:
-        """Return the generation of each address that a program claims, that a container has, or that is in `more`."""
+        """Return the generation of each address that is claimed, reserved, a container's, or in `more`."""
         with self._env.begin() as txn:
             addresses = (*self._claims.all_vips(txn), *self.sandboxes.addresses(txn), *more)
-            return {address: self._generations.of(address, txn) for address in addresses}
+            reserved = self.reservations.addresses(txn)
+            return {address: self._generations.of(address, txn) for address in {*addresses, *reserved}}
 
     # services -------------------------------------------------------------------------------------
 
@@ -344,6 +348,8 @@ class Table:
         self.set_members(dict.fromkeys(self.members()))
         self.set_own_name("")
         self.trust.put(None, {})
+        self.reservations.write(dict.fromkeys(self.reservations.all()))
+        self.records.apply("", {name: None for name in self.records.of_host("") if name[0] == NOTICES})
         for kind in RECORD_KINDS:
             if self.records.get(kind, "") is not None:
                 self.records.put(kind, "", None)

@@ -18,6 +18,7 @@ from appswitch.model.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
 from appswitch.model.identity import Identity
 from appswitch.model.policy.party import outsider
 from appswitch.model.policy.verdict import Access
+from appswitch.model.reservation import refusal_reason
 from appswitch.model.routing import balance
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import resolve
@@ -54,12 +55,16 @@ class Lookup(NamedTuple):
     virtual: bool = False
     #: The egress gateways, including drained ones.
     gateways: Sequence[Service] = ()
+    #: The host of a secure cluster for which the address stays reserved, if any.
+    reserved_for: str = ""
 
 
 def route(caller: Caller, to: Lookup, access: Access) -> Decision:
     """Decide where a connection goes: to a virtual IP, else to a container's address, else outside."""
     if to.is_vip:
         return resolve(caller.identity, to.address, to.port, to.rows, access)
+    if to.reserved_for:
+        return Refuse(refusal_reason(to.reserved_for), errno.EHOSTUNREACH)
     if to.target is not None:
         decision = sandbox.resolve(
             caller.identity, to.caller_sandbox, to.target, (to.address, to.port), to.protocol, to.rows, access

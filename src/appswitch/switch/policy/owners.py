@@ -64,14 +64,14 @@ def check_tags(table: Table, before: Identity, after: Identity) -> None:
     _raise_if_denied(owners.name_refusal(new, [name for name in new.names if name not in old.names]))
 
 
-def outdated_members(table: Table) -> list[str]:
-    """Return the members too old to enforce owners. A failed member is judged by its last known capabilities."""
+def outdated_members(table: Table, capability: str = capabilities.OWNERS) -> list[str]:
+    """Return the members too old for a capability. A failed member is judged by its last known capabilities."""
     outdated = []
     for name, member in sorted(table.members().items()):
         if member["own"] or member["state"] == "left" or not member_list.is_switch(member):
             continue
         supported = member.get("capabilities") if member["state"] == "failed" else table.policy.capabilities(name)
-        if supported is not None and capabilities.OWNERS not in supported:
+        if supported is not None and capability not in supported:
             outdated.append(name)
     return outdated
 

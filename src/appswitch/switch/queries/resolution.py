@@ -19,6 +19,7 @@ from appswitch.model.address import pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
+from appswitch.model.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.routing import balance, cluster_ip
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
 from appswitch.model.routing.route import Caller
@@ -29,7 +30,7 @@ from appswitch.switch import short_names
 from appswitch.switch.policy import users
 from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table.names import matches
+from appswitch.table.names import matches, reserved
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
@@ -48,13 +49,20 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     """Return the decision for each port of the target. `live` are the open local services. Raises if it is invalid."""
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
     client, entry = _find_client(view.entries, wanted, request)
-    name, vip, port = _parse_target(table, view.entries, request.target, client, entry)
+    name, vip, port, reservation = _parse_target(table, view.entries, request.target, client, entry)
     ports = [port] if port else sorted({row.port for row in table.under(vip) if row.proto == TCP})
-    if name is None and not ports:
+    if name is None and table.names_of(vip_behind(vip)) is None:
+        reservation = table.reservations.at(vip_behind(vip))
+    if name is None and not ports and reservation is None:
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
     cookies = {row.cookie for row in live}
+    rows = [_resolve_port(view, table, cookies, client, entry, vip, port) for port in ports]
+    if reservation is not None and vip == NOWHERE:
+        refusal = _describe(view, Refuse(refusal_reason(reservation.host), errno.ENETUNREACH), client, entry)
+        rows = [row | refusal for row in rows]
     return {
-        "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or None,
+        "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or (reservation and reservation.name) or None,
+        "reserved_for": reservation and reservation.host,
         "vip": unpack(vip),
         "client": {
             "program": entry.number if entry is not None else None,
@@ -63,7 +71,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
             "vip": unpack(client.vip),
             "tags": [f"{key}={value}" for key, value in client.tags],
         },
-        "ports": [_resolve_port(view, table, cookies, client, entry, vip, port) for port in ports],
+        "ports": rows,
     }
 
 
@@ -83,10 +91,10 @@ def known_names(table: Table, entries: Iterable[ProgramEntry]) -> set[str]:
 
 def _parse_target(
     table: Table, entries: list[ProgramEntry], text: str, client: Identity, entry: ProgramEntry | None
-) -> tuple[str | None, bytes, int]:
-    """Parse NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT into (name, virtual IP, port or 0)."""
+) -> tuple[str | None, bytes, int, Reservation | None]:
+    """Parse NAME[:PORT], ADDRESS[:PORT] or [ADDRESS]:PORT into (name, virtual IP, port or 0, reservation)."""
     with suppress(ValueError):
-        return None, pack(text), 0
+        return None, pack(text), 0, None
     host, colon, digits = text.rpartition(":")
     if not colon:
         host, digits = text, ""
@@ -94,14 +102,16 @@ def _parse_target(
         raise SwitchError(f"resolve takes NAME or NAME:PORT with a port from 1 to 65535, not {text!r}")
     port = int(digits or 0)
     with suppress(ValueError):
-        return None, pack(host.removeprefix("[").removesuffix("]")), port
+        return None, pack(host.removeprefix("[").removesuffix("]")), port, None
     name = check_name(host)
     name = entry.options.linked(name) if entry else name
     candidates = matches(table, name, client, entry.container if entry else None)
     name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
-    if (vip := table.vip_of(name)) is None:
+    if (vip := table.vip_of(name)) is not None:
+        return name, vip, port, None
+    if (reservation := reserved(table, name, client, entry.container if entry else None)) is None:
         raise unknown_name_error(name, known_names(table, entries))
-    return name, vip, port
+    return reservation.name, reservation.address, port, reservation
 
 
 def _find_client(

@@ -44,6 +44,7 @@ from appswitch.switch.router.own_address import OwnAddress
 from appswitch.switch.router.policy_gate import PolicyGate
 from appswitch.switch.router.replication import Replication
 from appswitch.switch.router.secure.member import SecureMember
+from appswitch.switch.router.secure.reservations import Reservations
 from appswitch.switch.router.secure.trust import Trust
 from appswitch.switch.router.serf import PORT_TAG, SerfMember
 from appswitch.switch.router.supervisor_channel import SupervisorChannel
@@ -90,6 +91,7 @@ class Router:
             lambda key, count: self._keys.merge_usage(key, count),
         )
         self._trust = Trust(settings, options.membership_path, table, self)
+        self._reservations = Reservations(table, mirror, options.membership_path, settings.label)
         self._members = members = Members(settings, table, mirror, self._trust, self._supervisor.send)
         # If only the router has restarted, the others are probably alive: they get time to answer first.
         members.lists_absent = options.starting
@@ -129,6 +131,8 @@ class Router:
         log.info("leaving the cluster")
         self._replication.announce()  # tell the others whether programs keep running on standby
         member = self._trust.member
+        if self._joiner.tunnel is not None and os.path.lexists(self._options.membership_path):
+            await self._reservations.update(self._joiner.tunnel)  # save the latest
         leaving = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
         if member is None or not member.clones.has_seen_running:  # otherwise the other machine stays under this name
             leaving.append(self._members.node.leave(_LEAVE_TIMEOUT))
@@ -149,6 +153,8 @@ class Router:
     async def _start_gossip(self, host_queries: HostQueries) -> None:
         """Find this host's address, listen, and join if that is required. Raises JoinError or SwitchError."""
         own_address, settings, options = self._own_address, self._settings, self._options
+        if settings.secure:  # first, because programs may run while this host waits for an address
+            self._reservations.restore(starting=options.starting)
         await own_address.find(wait=lambda: not options.must_join and not self._stopping.is_set())
         await self._open_tunnel()
         secure = self._trust.enforced
@@ -200,6 +206,7 @@ class Router:
             return
         if is_starting and (error := self._trust.removal_error()):
             raise SwitchError(error)
+        self._reservations.restore(starting=is_starting)
         self._joiner.tunnel, self._joiner.seeds = secure, secure.seeds()
         self._mirror.replica.signatures = RowSignatures(secure.identity.signer, secure.key_of, self._on_forged_rows)
         self._mirror.replica.starts = secure.ledger.announcements(secure.identity.host.key)
@@ -267,6 +274,8 @@ class Router:
             self._gate.seeds_tried()
         self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
         self.spawn(self._trust.watch())
+        if self._joiner.tunnel is not None:
+            self.spawn(self._reservations.run(self._joiner.tunnel))
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
@@ -316,6 +325,8 @@ class Router:
                 self._keys.on_confirmed(Ring.of(ring))
             case messages.KeyRequest():
                 self.spawn(self._keys.answer(message, self._trust))
+            case messages.Release():
+                self.spawn(self._answer_release(message))
             case messages.TrustRequest():
                 self.spawn(self._answer_trust(message))
 
@@ -327,6 +338,15 @@ class Router:
             self._supervisor.send(messages.Joined())
         except JoinError as error:
             self._supervisor.send(messages.JoinFailed(str(error)))
+
+    async def _answer_release(self, message: messages.Release) -> None:
+        reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
+        try:
+            reply = {"ok": True, "result": await self._reservations.release(self._joiner.tunnel, message)}
+        except SwitchError as error:
+            reply["error"] = str(error)
+        finally:
+            self._supervisor.send(messages.KeyReply(message.number, reply))
 
     async def _answer_trust(self, message: messages.TrustRequest) -> None:
         names = [member.name for member in self._members.all() if member.state != MemberState.LEFT]

@@ -25,7 +25,7 @@ from appswitch.cluster.key_usage import used_fraction
 from appswitch.cluster.ring import KeyRefused, Ring, parse
 from appswitch.control import wire
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust
+from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust, ReleaseReservations
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
 from appswitch.model.node import LocalNode
@@ -43,6 +43,8 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds for the router to join or to leave.
 _ROUTER_TIMEOUT = 20.0
+#: The limits on the names in one release, which must fit into one message to the router.
+_MAX_TARGETS, _MAX_TARGET_LENGTH = 128, 255
 _NOT_IN_A_CLUSTER = (
     "this switch is not in a cluster: create one with `appswitch up --node-interface eth0`, or with the address "
     "at which other hosts reach this one"
@@ -183,6 +185,15 @@ class Cluster:
         self._check_ready(client)
         self._require_router()
         self._children.send(self._router, messages.TrustRequest(self._register_request(client), request.message()))
+
+    def release_reservations(self, client: ControlClient, request: ReleaseReservations) -> None:
+        """Forward the request to the router, whose reply goes to the client."""
+        self._check_ready(client)
+        self._require_router()
+        if len(request.targets) > _MAX_TARGETS or max(map(len, [request.host, *request.targets])) > _MAX_TARGET_LENGTH:
+            raise SwitchError(f"give at most {_MAX_TARGETS} names of {_MAX_TARGET_LENGTH} characters, or use --host")
+        message = messages.Release(self._register_request(client), list(request.targets), request.host)
+        self._children.send(self._router, message)
 
     def _check_owner(self, client: ControlClient) -> None:
         if not client.is_owner_or_root:

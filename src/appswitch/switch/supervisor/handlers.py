@@ -14,7 +14,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
 from appswitch.linux import priority
 from appswitch.switch import membership, other_hosts
-from appswitch.switch.queries import apps, history, queries, traffic
+from appswitch.switch.queries import apps, history, queries, reservations, traffic
 from appswitch.switch.queries.view import View
 from appswitch.switch.settings.effective import Settings, actual_socket
 from appswitch.switch.supervisor import containers
@@ -85,6 +85,7 @@ def handler_table(
     on(requests.GetToken, cluster.send_token)
     on(requests.ManageKeys, cluster.manage_keys)
     on(requests.ManageTrust, cluster.manage_trust)
+    on(requests.ReleaseReservations, cluster.release_reservations)
 
     # These may be slow, so each runs in a process of its own, and returns its result.
     forked(requests.ManagePolicy, policy.answer)
@@ -92,6 +93,7 @@ def handler_table(
     listing(requests.GetStatus, queries.status)
     listing(requests.ListServices, queries.services)
     listing(requests.ListMembers, queries.members)
+    listing(requests.ListReservations, reservations.reservations)
     listing(requests.ListDenials, queries.denials)
     listing(requests.GetFlowTotals, traffic.flow_totals)
     query(requests.ListPrograms, queries.ps)

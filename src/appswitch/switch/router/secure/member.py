@@ -278,6 +278,10 @@ class SecureMember:
     def _endpoint_addresses(self, hosts: Iterable[CertifiedHost]) -> set[str]:
         return {announced.address for host in hosts if (announced := self.ledger.endpoint(host.key))}
 
+    def set_problem(self, cause: str, problem: str | None) -> None:
+        """Record a problem of another part of the router, for `appswitch status`."""
+        self._set_problem(cause, problem)
+
     def _set_problem(self, cause: str, problem: str | None) -> None:
         """Record and log a new problem for `cause`, or clear it if `problem` is None."""
         if problem is None:

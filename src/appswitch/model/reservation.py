@@ -1,0 +1,80 @@
+"""Decides which names and addresses of other hosts stay *reserved* in a secure cluster.
+
+Without this, a name would go to outside DNS, and an address to the default route, as soon as its host is cut off. Each
+host therefore remembers what the others have. A reservation only stops that fallback: any live program outranks it.
+
+A host's *epoch* identifies one run of its router. A name that a host gives up within the epoch in which it had it is
+free again, because its program has ended. After a restart, the program may merely not have started yet.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Container, Iterable, Mapping, Set
+from typing import NamedTuple
+
+from appswitch.model.address import pack, unpack
+
+#: The limit on the reservations that one host remembers, and on the releases.
+MAX_RESERVATIONS = 32_768
+#: What a reserved name resolves to while a program of another name has its address. It is a multicast address for
+#: documentation (RFC 6676), which no program can have or connect to. A negative answer would let resolvers search on.
+NOWHERE = pack("233.252.0.1")
+MAX_NAME_LENGTH = 255
+
+
+class Reservation(NamedTuple):
+    """A name and its virtual IP on a host. The name is "" for a program that has only an address."""
+
+    host: str
+    name: str
+    address: bytes
+
+    def row(self) -> list[str]:
+        """Return the form for files and for other hosts."""
+        return [self.host, self.name, unpack(self.address)]
+
+    @classmethod
+    def of(cls, row: object) -> Reservation:
+        """Parse the result of `row`. Raises ValueError if it is malformed."""
+        match row:
+            case [str(host), str(name), str(address)] if host and max(len(host), len(name)) <= MAX_NAME_LENGTH:
+                return cls(host, name, pack(address))
+        raise ValueError("a reservation is malformed")
+
+
+def refusal_reason(host: str) -> str:
+    return f"reserved for a program of the host {host}, which is out of reach or has not started it again"
+
+
+def settle(
+    remembered: Mapping[Reservation, int],
+    claimed: Set[Reservation],
+    epochs: Mapping[str, int],
+    members: Container[str],
+    released: Container[Reservation],
+) -> dict[Reservation, int]:
+    """Return the reservations to keep, oldest first, each with the last epoch in which its host had it.
+
+    `claimed` is what live hosts have now. `epochs` has those of the live hosts whose claims are completely known.
+    """
+    kept = {
+        reservation: epoch
+        for reservation, epoch in remembered.items()
+        if reservation not in claimed and reservation not in released and epochs.get(reservation.host) != epoch
+    }
+    kept |= {each: epochs.get(each.host, remembered.get(each, 0)) for each in sorted(claimed)}
+    return {reservation: epoch for reservation, epoch in kept.items() if reservation.host in members}
+
+
+def excess(reservations: Iterable[Reservation], limit: int = MAX_RESERVATIONS) -> list[Reservation]:
+    """Return what exceeds the limit: the oldest of the hosts that have most, so that no host displaces another's."""
+    by_host: defaultdict[str, list[Reservation]] = defaultdict(list)
+    for reservation in reservations:
+        by_host[reservation.host].append(reservation)
+    dropped = []
+    for position, of_host in enumerate(sorted(by_host.values(), key=len)):
+        share = min(len(of_host), limit // (len(by_host) - position))
+        dropped += of_host[: len(of_host) - share]
+        limit -= share
+    return dropped

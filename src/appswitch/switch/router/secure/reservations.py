@@ -1,0 +1,222 @@
+"""Keeps a secure host's reservations (model/reservation.py) in the service table and on disk, and releases them.
+
+The mirror reports each name and address of another host before it writes the row that has it. Admin hosts publish the
+reservations that are *held*, because their host no longer has them, and their releases, as signed *notices*.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable, Mapping
+from contextlib import closing, suppress
+from typing import Any
+
+from appswitch.channel import messages
+from appswitch.cluster.mirror import Mirror
+from appswitch.control.errors import SwitchError
+from appswitch.model.address import pack
+from appswitch.model.identity import DOMAIN, vip_behind
+from appswitch.model.reservation import MAX_RESERVATIONS, Reservation, excess, settle
+from appswitch.switch import reservation_file
+from appswitch.switch.reservation_file import SavedReservations
+from appswitch.switch.router.secure.member import SecureMember
+from appswitch.table.reservations import KIND
+from appswitch.table.store import Table
+from appswitch.trust import reservation_notices
+from appswitch.trust.reservation_notices import ReservationNotice
+
+log = logging.getLogger("appswitch.router")
+
+#: Seconds between checks for changes of the members, and between attempts to write.
+_CHECK_INTERVAL = 1.0
+#: After an update, this pauses for a multiple of the processor time that it took, and at least for these seconds.
+_PAUSE_FACTOR, _MIN_PAUSE = 10, 0.02
+#: The causes in `SecureMember.problems`.
+_WRITE_PROBLEM, _LIMIT_PROBLEM = "reservations", "reservation limit"
+_LISTING_HINT = "`appswitch reservations` lists what is"
+
+
+class Reservations:
+    """The reservations of a host in the cluster `label`."""
+
+    def __init__(self, table: Table, mirror: Mirror, membership_path: str, label: str) -> None:
+        self._table, self._mirror, self._label = table, mirror, label
+        self._path = reservation_file.path_beside(membership_path)
+        self._reserved: dict[Reservation, int] = {}  # with the epoch of each one's host
+        self._released: list[Reservation] = []
+        self._claimed: dict[tuple[str, bytes], set[Reservation]] = {}  # by host and key of the row
+        self._notices: list[ReservationNotice] = []
+        # What the table, the file and this host's records have.
+        self._in_table: dict[Reservation, bool] = {}
+        self._saved = SavedReservations({}, [])
+        self._published: object = None
+        self._changed, self._lock = asyncio.Event(), asyncio.Lock()
+        self._is_restored = False
+
+    def restore(self, *, starting: bool) -> None:
+        """Put the saved reservations into effect, and follow the mirror from now on. Raises SwitchError."""
+        if self._is_restored:
+            return
+        self._in_table, saved = self._table.reservations.all(), None
+        try:
+            saved = reservation_file.load(self._path, self._label)
+        except SwitchError:
+            if starting:  # otherwise the table still has them
+                raise
+        self._saved = saved or self._saved
+        self._reserved = dict.fromkeys(self._in_table, 0) | self._saved.reserved
+        self._released = self._saved.released
+        if saved is None:  # a version without reservations may have written rows
+            for host in self._table.hosts():
+                for claims in self._table.claims_of_host(host).values():
+                    self._reserved |= {Reservation(host, claim.name or "", claim.vip): 0 for claim in claims}
+        try:
+            self._write_table({each: True for each in self._reserved if each not in self._in_table})
+        except OSError as error:
+            raise SwitchError(_table_problem(error)) from None
+        self._mirror.on_names, self._is_restored = self._on_names, True
+
+    def _on_names(self, host: str, by_row: Mapping[bytes, set[Reservation]]) -> None:
+        """Note what these rows of a host are about to have. Raises OSError, so that they wait, if the table is full."""
+        epoch = self._mirror.replica.version(host)[0]
+        claimed = {reservation for reservations in by_row.values() for reservation in reservations}
+        if len(self._reserved) < 2 * MAX_RESERVATIONS:  # the next update applies the exact limit
+            self._write_table({each: False for each in claimed if each not in self._in_table})
+            self._reserved |= dict.fromkeys(claimed, epoch)
+        for key, reservations in by_row.items():
+            if reservations:
+                self._claimed[host, key] = reservations
+            else:
+                self._claimed.pop((host, key), None)
+        self._changed.set()
+
+    def _write_table(self, changes: Mapping[Reservation, bool | None]) -> None:
+        self._table.reservations.write(changes)
+        for reservation, is_held in changes.items():
+            if is_held is None:
+                del self._in_table[reservation]
+            else:
+                self._in_table[reservation] = is_held
+
+    async def run(self, member: SecureMember) -> None:
+        """Follow the other hosts' rows, the members and the admins' notices, until cancelled."""
+        loop, inputs = asyncio.get_running_loop(), None
+        with closing(self._table.records.watch(KIND)) as watcher:
+
+            def on_notice() -> None:
+                watcher.clear()
+                self._read_notices(member)
+
+            loop.add_reader(watcher.fd, on_notice)
+            try:
+                while True:
+                    before, inputs = inputs, (member.ledger.digest, self._mirror.complete_epochs())
+                    if before is None or before[0] != inputs[0]:  # the authority may have changed
+                        self._read_notices(member)
+                    if self._changed.is_set() or inputs != before or _WRITE_PROBLEM in member.problems:
+                        started_at = time.process_time()
+                        await self.update(member)
+                        await asyncio.sleep(max(_MIN_PAUSE, _PAUSE_FACTOR * (time.process_time() - started_at)))
+                    with suppress(TimeoutError):
+                        async with asyncio.timeout(_CHECK_INTERVAL):
+                            await self._changed.wait()
+            finally:
+                loop.remove_reader(watcher.fd)
+
+    def _read_notices(self, member: SecureMember) -> None:
+        key, records = member.ledger.authority.key, self._table.records.of_kind(KIND)
+        notices = (reservation_notices.decode(key, host, value) for host, _, value in records if host)
+        self._notices = [notice for notice in notices if notice is not None]
+        self._changed.set()
+
+    async def update(self, member: SecureMember) -> str | None:
+        """Decide what stays reserved, and write that to the table, the file and the notices. Return any problem."""
+        async with self._lock:
+            self._changed.clear()
+            claimed, problem = self._all_claimed(), None
+            if member.identity.is_member:  # a removed host reaches nobody, and keeps all until it leaves
+                self._settle(member, claimed)
+            wanted = {reservation: reservation not in claimed for reservation in self._reserved}
+            try:
+                self._write_table(
+                    dict(wanted.items() - self._in_table.items()) | dict.fromkeys(self._in_table.keys() - wanted.keys())
+                )
+                self._publish(member, {each: epoch for each, epoch in self._reserved.items() if wanted[each]})
+            except OSError as error:
+                problem = _table_problem(error)
+            if (current := SavedReservations(dict(self._reserved), self._released)) != self._saved:
+                try:
+                    await asyncio.to_thread(reservation_file.save, self._path, self._label, current)
+                    self._saved = current
+                except OSError as error:
+                    problem = f"cannot save {self._path} ({error.strerror}): free some space there, or make it writable"
+            member.set_problem(_WRITE_PROBLEM, problem)
+            return problem
+
+    def _all_claimed(self) -> set[Reservation]:
+        return {reservation for reservations in self._claimed.values() for reservation in reservations}
+
+    def _settle(self, member: SecureMember, claimed: set[Reservation]) -> None:
+        others = {host.name for host in member.identity.peers}
+        self._released = [each for each in self._released if each not in claimed and each.host in others]
+        released = {*self._released, *(each for notice in self._notices for each in notice.released)}
+        offered = {each: epoch for notice in self._notices for each, epoch in notice.reserved.items()}
+        self._reserved = settle(offered | self._reserved, claimed, self._mirror.complete_epochs(), others, released)
+        if dropped := excess(self._reserved):
+            for reservation in dropped:
+                del self._reserved[reservation]
+            member.set_problem(
+                _LIMIT_PROBLEM,
+                f"more than {MAX_RESERVATIONS:,} names and addresses are in use or reserved, so the oldest of the host "
+                f"{dropped[-1].host} can lead outside: see `appswitch reservations`, and release some",
+            )
+        elif len(self._reserved) < MAX_RESERVATIONS:
+            member.set_problem(_LIMIT_PROBLEM, None)
+
+    def _publish(self, member: SecureMember, held: dict[Reservation, int]) -> None:
+        """Replace this host's notices. Only an admin has any."""
+        admin, records = member.identity.admin, self._table.records
+        if (content := (admin and admin.public, held, self._released)) == self._published:
+            return
+        notices = reservation_notices.encode(admin, self._mirror.me, held, self._released) if admin else []
+        values = dict.fromkeys(record.key for record in records.of_kind(KIND) if not record.host)
+        for key, value in (values | {str(number): notice for number, notice in enumerate(notices)}).items():
+            records.put(KIND, key, value)
+        self._published = content
+
+    async def release(self, member: SecureMember | None, request: messages.Release) -> dict[str, Any]:
+        """Release the held reservations that the request selects. Raises SwitchError."""
+        if member is None:
+            raise SwitchError("this cluster is not secure, so it has no reservations: see `appswitch trust`")
+        claimed, host = self._all_claimed(), request.host.lower()
+        held = [each for each in self._reserved if each not in claimed and host in ("", each.host.lower())]
+        selected = [] if request.targets else held
+        for target in request.targets:
+            if not (matching := list(filter(_matcher(target), held))):
+                raise SwitchError(f"{target[:80]!r} is not reserved, so nothing was released: {_LISTING_HINT}")
+            selected += matching
+        if not (selected and (request.targets or host)):
+            raise SwitchError(f"nothing is reserved for a host {request.host[:80]!r}: {_LISTING_HINT}")
+        self._released = list(dict.fromkeys([*self._released, *selected]))[-MAX_RESERVATIONS:]
+        for reservation in set(selected):
+            del self._reserved[reservation]
+        if problem := await self.update(member):
+            raise SwitchError(f"the release is not complete, and is retried, because this host {problem}")
+        log.warning("released %d reservations of %s", len(set(selected)), ", ".join({each.host for each in selected}))
+        return {"count": len(set(selected)), "everywhere": member.identity.admin is not None}
+
+
+def _matcher(target: str) -> Callable[[Reservation], bool]:
+    """Return the test for a name or an address, as a user types it."""
+    try:
+        address = vip_behind(pack(target))
+    except ValueError:
+        name = target.lower().rstrip(".").removesuffix(f".{DOMAIN}")
+        return lambda reservation: bool(name) and reservation.name == name
+    return lambda reservation: reservation.address == address
+
+
+def _table_problem(error: OSError) -> str:
+    return f"cannot write the reservations ({error.strerror}): free space in the run directory"
