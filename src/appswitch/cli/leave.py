@@ -17,7 +17,7 @@ def main(values: Values) -> int:
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid)
     if (connection := client.connect(run_dir, uid=uid)) is not None:
         with connection:
-            result = connection.request(LeaveCluster(force=values.flag("--force")))
+            result = connection.request(LeaveCluster(force=values.flag("--force"))).get("result")
         return print_status(f"The switch has left its cluster. {(result or {}).get('remark', '')}".rstrip())
     membership_file = membership.file_path(run_dir, os.environ, uid)
     if not values.flag("--force"):

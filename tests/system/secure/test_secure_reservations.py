@@ -1,0 +1,167 @@
+"""The names and addresses of an absent host never lead outside, and old versions never run a secure host in clear."""
+
+import json
+from pathlib import Path
+
+from appswitch.model.address import unpack
+from appswitch.model.reservation import NOWHERE
+from support.hosts import PATIENCE
+from support.program import wait_until
+from support.released import Versions, use
+from system.secure import using
+from system.secure.using import LEAN, MARKER, await_reached, client, found, join, refusal, server
+
+ADDRESS, SECOND = "10.1.0.2", "10.1.0.3"
+#: A DNS server that does not exist, on the bridge. Any query for it shows in the capture.
+RESOLVER = ("--resolver", "10.77.0.1")
+_SEND = f"""
+def send(sock):
+    return outcome_of(lambda: talk(sock, b'{MARKER}', tries=5))
+"""
+
+
+def reserved(host):
+    return {(row["name"], row["host"], row["in_use"]) for row in host.ask("reservations")["reservations"]}
+
+
+def await_reserved(host, *wanted):
+    wait_until(lambda: reserved(host) == set(wanted), lambda: f"{wanted}, not {reserved(host)}", PATIENCE)
+
+
+def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel_on):
+    admin, away, member = lab = hosts(3)
+    for host in (away, member):
+        host.namespace.ip(f"route add default via {admin.address}")  # so that a packet in the clear crosses the bridge
+    found(admin)
+    token = admin.token()
+    join(away, token)
+    join(member, token, *RESOLVER)
+    servers = [server(udp_on, away, "db", ip=ADDRESS), server(udp_on, away, "cache", ip=SECOND)]
+    ended = server(udp_on, away, "ended")
+    plain, hooked = client(udp_on, member), client(kernel_on, member)
+    for name in ("db", "cache", "ended"):
+        await_reached(plain, name)
+        admin.wait_service(name, 80, count=2)
+    ended.close()  # a name that a live host gives up is free
+    for host in (admin, member):
+        wait_until(lambda host=host: "unknown name" in refusal(host, "resolve", "ended:1"), host.describe)
+    plain(f"{_SEND}\nconversation = datagram_to('{ADDRESS}')")
+    assert plain("send(conversation)") == MARKER
+    assert not reserved(member)
+
+    def check_refused(*actors):
+        for actor in actors:
+            assert actor("gethostbyname('db')") == ADDRESS
+            assert actor(f"gethostbyaddr('{ADDRESS}')[0]") == "db.appswitch"
+            assert actor(f"reaches('db'), reaches('{ADDRESS}'), ask('{ADDRESS}', 80)") == ["EHOSTUNREACH"] * 3
+
+    both = ("db", "h2", False), ("cache", "h2", False)
+    with lab.capture() as packets:
+        away.cli("down", "--force")
+        await_reserved(member, *both)
+        wait_until(lambda: hooked("reaches('db')") == "EHOSTUNREACH", member.describe)  # its routes follow the table
+        assert plain("send(conversation)") == "EHOSTUNREACH"
+        check_refused(plain, hooked)
+        assert not using.in_the_clear(packets())
+    for target in ("db", f"{ADDRESS}:80"):
+        assert "for the host h2" in member.control("resolve", target, status=1).stdout
+    assert f"db {ADDRESS} h2 left refuses clients" in " ".join(member.cli("reservations").split())
+    for actor in (plain, hooked, *servers):
+        actor.close()
+
+    # They survive a power cut while no other host is up. A damaged file is refused.
+    file = Path(f"{member.run_dir}.reservations")
+    admin.cli("down")
+    using.power_off(member)
+    saved = file.read_text()
+    file.write_text(saved[:-9])
+    assert "is damaged" in refusal(member, "up")
+    file.write_text(saved)
+    member.up()
+    plain = client(udp_on, member)
+    check_refused(plain)
+
+    # A new host learns them from the admin, and they outlast their host's return without its programs.
+    admin.up()
+    away.up()
+    plain.close()
+    member.cli("leave")
+    assert not file.exists()
+    assert not reserved(member)
+    member.cli("join", token, "--node-interface", "eth0", "--node-name", "h4")
+    lab.await_members()
+    await_reserved(member, *both)
+    plain = client(udp_on, member)
+    check_refused(plain)
+
+    # A new claim wins, but one to an address does not get the name's clients.
+    failover = server(udp_on, admin, "db", ip=ADDRESS)
+    await_reached(plain, "db")
+    other = server(udp_on, admin, "other", ip=SECOND)
+    await_reached(plain, SECOND)
+    assert plain("gethostbyname('cache'), reaches('cache')") == [unpack(NOWHERE), "ENETUNREACH"]
+    await_reserved(member, ("db", "h2", True), ("cache", "h2", False))
+    for actor in (failover, other):
+        actor.close()
+    await_reserved(member, *both)
+
+    assert "nothing was released" in refusal(admin, "reservations", "release", "db", "typo")
+    assert "Each other host follows" in admin.cli("reservations", "release", "DB.appswitch")
+    await_reserved(member, ("cache", "h2", False))
+    assert "not an AppSwitch address" in member.cli("resolve", f"{ADDRESS}:80")
+    assert "this host only" in member.cli("reservations", "release", "--host", "h2")
+    assert (reserved(member), reserved(admin)) == (set(), {("cache", "h2", False)})
+    admin.cli("members", "remove", "h2")
+    await_reserved(admin)
+
+
+def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_command, public):
+    admin, member = lab = hosts(2)
+    first_secure, before = (Versions(appswitch_command, public, version) for version in ("0.3.0", "0.2.0"))
+    for host in lab:
+        use(host, first_secure.released)
+    found(admin, "--egress-gateway")
+    join(member, admin.token(), "--egress", "gateway")
+    old_file = Path(using.memory(member)).read_text()
+    db = server(udp_on, member, "db", ip=ADDRESS)
+    admin.wait_service("db", 80, count=2)
+    use(admin, appswitch_command)
+    admin.up("--upgrade")
+    lab.await_members()
+    wait_until(lambda: "too old to reserve" in admin.control("reservations").stderr, admin.describe)
+
+    # The upgraded gateway protects even the old host's programs.
+    caller = client(udp_on, member)
+    gone = server(udp_on, member, "gone", ip=SECOND)
+    admin.wait_service("gone", 80, count=2)
+    member.cli("down", "--force")
+    await_reserved(admin, ("db", "h2", False), ("gone", "h2", False))
+    gone.close()
+    member.up()
+    await_reserved(admin, ("gone", "h2", False))
+    wait_until(lambda: caller(f"reaches('{SECOND}')") and "reserved" in str(admin.ask("denials")), admin.describe)
+    for actor in (db, caller):
+        actor.close()
+    member.cli("down")
+    assert json.loads(old_file)["secure"]
+    use(member, appswitch_command)
+    member.up()
+    lab.await_members()
+
+    # Without its gateway, a program's queries do not leave by its own host.
+    caller = client(udp_on, member)
+    admin.cli("down")
+    wait_until(lambda: not any(row["gateway"] for row in member.members("alive")), member.describe)
+    forwarded = member.counters()["dns_forwarded"]
+    assert "Temporary failure" in caller("outcome_of(lambda: getaddrinfo('outside.test', 80))")
+    assert member.counters()["dns_forwarded"] == forwarded
+    caller.close()
+    member.cli("down")
+
+    for host in lab:  # one was migrated by `up --upgrade`, the other by `up`
+        files = {path: path.read_bytes() for path in host.base.glob(f"{Path(host.run_dir).name}.[ct]*")}
+        for versions in (before, Versions(appswitch_command, public)):
+            use(host, versions.released)
+            assert "does not hold a cluster's key" in refusal(host, "up", *LEAN)
+        assert files and files == {path: path.read_bytes() for path in files}
+        use(host, appswitch_command)

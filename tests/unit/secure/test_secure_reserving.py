@@ -1,0 +1,75 @@
+"""The decisions about reservations, their notices and their place in the service table."""
+
+from contextlib import closing
+
+import msgpack
+
+from appswitch.cluster import rows
+from appswitch.cluster.mirror import Mirror
+from appswitch.model.address import pack
+from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.identity import Claim, Identity
+from appswitch.model.reservation import Reservation, excess, settle
+from appswitch.table import names
+from appswitch.table.records import MAX_VALUE_SIZE
+from appswitch.table.store import Table
+from appswitch.trust import reservation_notices
+from appswitch.trust.signing import Signer
+
+DB = Reservation("h2", "db", pack("10.1.0.2"))
+
+
+def test_a_reservation_ends_only_with_its_program_its_host_or_a_release():
+    def kept(claimed=(), epochs=None, members=("h2",), released=()):
+        return settle({DB: 7}, set(claimed), epochs or {}, members, released)
+
+    assert kept() == kept(epochs={"h2": 8}) == {DB: 7}  # the host is away, or has restarted
+    assert kept(epochs={"h2": 7}) == kept(members=()) == kept(released=[DB]) == {}
+    assert kept([DB], {"h2": 8}, released=[DB]) == {DB: 8}
+
+
+def test_a_host_with_many_names_displaces_only_its_own_oldest():
+    flood = [Reservation("h3", f"n{number}", DB.address) for number in range(10)]
+    assert excess([DB, *flood], limit=11) == []
+    assert excess([DB, *flood], limit=4) == flood[:7]
+
+
+def test_only_an_admins_own_notices_count():
+    admin = Signer.generate()
+    longest = {Reservation("h" * 64, f"{number:0255}", b"\xfd" * 16): 2**63 for number in range(65)}
+    first, second = reservation_notices.encode(admin, "h1", longest, list(longest))
+    assert len(msgpack.packb(first)) <= MAX_VALUE_SIZE
+    notices = [reservation_notices.decode(admin.public, "h1", value) for value in (first, second)]
+    assert notices[0].reserved | notices[1].reserved == longest
+    assert notices[0].released + notices[1].released == list(longest)
+    [forged] = reservation_notices.encode(Signer.generate(), "h1", {DB: 1}, [])
+    for author, value in (("h1", forged), ("h3", first), ("h1", None), ("h1", [b"", b""])):
+        assert reservation_notices.decode(admin.public, author, value) is None
+
+
+def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
+    box = Sandbox(1, "db.shop", DB.address, (), (), aliases=("db",))
+    host_rows = {
+        rows.claims_key(DB.address): rows.claims_value([Claim("db.shop", DB.address, 0, False, False, 1, "h2")]),
+        rows.record_key(("sandbox", "1")): msgpack.packb(box.value()),
+    }
+    seen = []
+    with closing(Table(str(tmp_path / "table"))) as table:
+
+        def on_names(_, by_row):
+            reservations = set().union(*by_row.values())
+            seen.extend(
+                (each.name, table.vip_of(each.name), table.sandboxes.with_alias(each.name)) for each in reservations
+            )
+            table.reservations.write(dict.fromkeys(reservations, False))
+
+        mirror = Mirror(table, "h1", 1, lambda: None, lambda ring: None)
+        mirror.on_names = on_names
+        mirror.alive("h2")
+        mirror.merge(msgpack.packb([["h2", 1, 1, list(host_rows.items())]]))
+        mirror.write()
+        assert sorted(seen) == [("db", None, []), ("db.shop", None, [])]
+        mirror.gone("h2")
+        mirror.write()
+        client = Identity("web", pack("10.1.0.9"), (), 0)
+        assert (names.matches(table, "db", client, None), names.reserved(table, "db", client, None)) == ([], DB)
