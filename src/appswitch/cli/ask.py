@@ -45,6 +45,12 @@ def ask_own(values: Values, request: ControlRequest) -> Any:
         return connection.request(request)["result"]
 
 
+def require_capability(values: Values, option: str, capability: str) -> None:
+    """Raise SwitchError, naming `option`, if this user's own switch is too old to have the capability."""
+    with connect_switch(values, own=True) as connection:
+        client.require(connection.run_dir, {option: capability})
+
+
 def ask_for_json(values: Values, request: ControlRequest) -> str:
     """Like `ask`, but return the result as JSON text, which the switch has indented by two spaces."""
     return _with_retries(values, lambda connection: connection.request_json(request))

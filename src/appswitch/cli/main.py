@@ -40,6 +40,7 @@ COMMANDS = {
     "tag": "change the tags of a running program",
     "token": "create, list or revoke tokens for joining",
     "trust": "make a cluster secure, and manage its authority",
+    "audit": "show a secure cluster's joins, removals and other changes",
     "key": "list or rotate the cluster's keys",
     "join": "join the running switch to a cluster",
     "members": "list the cluster's hosts, or remove one",

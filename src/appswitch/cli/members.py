@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from appswitch.cli import trust
-from appswitch.cli.ask import ask, ask_own
+from appswitch.cli.ask import ask, ask_own, require_capability
+from appswitch.cli.key_replacement import replace_keys
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import Row, age_since, printable, report
 from appswitch.control.requests import ListMembers, ManageTrust
+from appswitch.model import capabilities
 
 _HEADER = ("NAME", "ADDRESS", "STATE", "SINCE", "SERVICES", "PROGRAMS", "VERSION", "KIND", "TAGS", "POLICY", "GATEWAY")
 
@@ -22,10 +24,15 @@ def main(values: Values) -> int:
 
 
 def _remove(values: Values, name: str) -> int:
-    result = ask_own(values, ManageTrust(action="remove", name=name, force=values.flag("--force")))
+    if keep_token := values.flag("--keep-token"):
+        require_capability(values, "--keep-token", capabilities.FLEETS)
+    request = ManageTrust(action="remove", name=name, force=values.flag("--force"), keep_token=keep_token)
+    result = ask_own(values, request)
     revoked = " The token that it joined with is revoked." if result["revoked"] else ""
     print_status(printable(f"Removed {result['name']}.{revoked}"))
-    trust.replace_keys(values, f"appswitch members remove {result['name']}")
+    if result.get("admin"):
+        warn("it was an admin, and its key still controls the cluster: run `appswitch trust rotate`")
+    replace_keys(values, f"appswitch members remove {result['name']}{' --keep-token' * keep_token}")
     return trust.report_unconfirmed(result["unconfirmed"], "may still talk to it")
 
 
@@ -72,11 +79,17 @@ COMMAND = Command(
     "members",
     "[remove NAME] [OPTIONS]",
     "List the cluster's hosts as this one sees them: alive, suspect (not answering), failed or left.",
-    (Option("--force", help="remove a host even if it is an admin"), OUTPUT, RUN_DIR),
+    (
+        Option("--force", help="remove a host even if it is an admin"),
+        Option("--keep-token", help="do not revoke the token that the removed host joined with"),
+        OUTPUT,
+        RUN_DIR,
+    ),
     main,
     """
 `remove` expels a host from a secure cluster, and needs an admin host. It revokes the token that the host joined with,
-and replaces the cluster's key. Exit code 3: done, but the hosts that it names have not confirmed.
+and replaces the cluster's key. After removing an admin, run `appswitch trust rotate`.
+Exit code 3: done, but the hosts that it names have not confirmed.
 
 JSON: [{name, address, port (the gossip port), state, since (ISO 8601: the last change of state), services, programs
 (counts), own (true for this host), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the

@@ -4,15 +4,17 @@ from __future__ import annotations
 
 import datetime
 import hashlib
+import math
 import re
 from typing import Any
 
-from appswitch.cli.ask import ask, ask_own
+from appswitch.cli.ask import ask, ask_own, require_capability
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import report
 from appswitch.cluster import token
 from appswitch.control.requests import GetToken, ManageTrust
+from appswitch.model import capabilities
 from appswitch.text import duration
 from appswitch.text.number import whole
 
@@ -20,8 +22,11 @@ _LIMIT_OPTIONS = (
     Option("--ttl", "TIME", "how long it is valid, at most 10 years (default: 24h)"),
     Option("--uses", "N", "how many hosts it admits (default: any number)"),
     Option("--host", "PATTERN", "the names that those hosts may have, such as 'web-*' (default: any)"),
+    Option("--ephemeral", help="remove those hosts automatically once they have been absent for some time"),
+    Option("--absence", "TIME", "that time, from 5s to 365d; it implies --ephemeral (default: 10m)"),
 )
 _MAX_TTL, _MAX_USES = 3650 * 86400.0, 1_000_000
+_DEFAULT_ABSENCE, _MIN_ABSENCE, _MAX_ABSENCE = "10m", 5, 365 * 86400
 _HOST_PATTERN = re.compile(r"[a-z0-9._*?-]{1,63}")
 
 
@@ -29,6 +34,8 @@ def main(values: Values) -> int:
     limits = _parse_limits(values)
     match values.args:
         case [] | ["create"]:
+            if "absence" in limits:
+                require_capability(values, "--ephemeral", capabilities.FLEETS)
             text = ask_own(values, ManageTrust(action="token", **limits)) if limits else ask(values, GetToken())
             if text.startswith(token.SECURE_PREFIX) and "hosts" not in limits:
                 warn("this token admits a host under any free name, with that name's rights: limit it with --host")
@@ -39,11 +46,13 @@ def main(values: Values) -> int:
             id_ = _token_id(id_or_token)
             ask_own(values, ManageTrust(action="revoke", id=id_))
             return print_status(f"Token {id_} is revoked. Hosts that have joined with it stay members.")
+        case [word] if values.flag("--ephemeral") and word[:1].isdigit():
+            raise UsageError(f"give the time with its own option: --ephemeral --absence {word[:80]}")
     raise UsageError("give only options to create a token; or list; or revoke ID")
 
 
 def _parse_limits(values: Values) -> dict[str, Any]:
-    """Return the request fields for --ttl, --uses and --host. Raises UsageError if a value is invalid."""
+    """Return the request fields for the options of a new token. Raises UsageError if a value is invalid."""
     limits: dict[str, Any] = {}
     if (ttl := values.one("--ttl")) is not None:
         try:
@@ -58,6 +67,12 @@ def _parse_limits(values: Values) -> dict[str, Any]:
         if not _HOST_PATTERN.fullmatch(hosts.lower()):
             raise UsageError(f"--host takes a host's name, or a pattern with * and ?, not {hosts[:80]!r}")
         limits["hosts"] = hosts.lower()
+    if (absence := values.one("--absence")) is not None or values.flag("--ephemeral"):
+        try:
+            text = _DEFAULT_ABSENCE if absence is None else absence
+            limits["absence"] = math.ceil(duration.parse(text, _MIN_ABSENCE, _MAX_ABSENCE))
+        except ValueError as error:
+            raise UsageError(f"--absence {error}") from None
     return limits
 
 
@@ -75,11 +90,16 @@ def _list(values: Values) -> int:
     tokens = ask_own(values, ManageTrust(action="tokens"))
     for row in tokens:
         row["expires"] = datetime.datetime.fromtimestamp(row["expires"], datetime.UTC).isoformat(timespec="seconds")
+        row.setdefault("absence", None)
     rows = [
         (row["id"], row["state"], row["expires"], f"{row['uses']}/{row['max_uses'] or 'any'}", row["hosts"])
         for row in tokens
     ]
-    return report(values, tokens, ("ID", "STATE", "EXPIRES", "USES", "HOSTS"), rows)
+    header = ("ID", "STATE", "EXPIRES", "USES", "HOSTS")
+    if not any(row["absence"] for row in tokens):
+        return report(values, tokens, header, rows)
+    with_absence = [(*cells, row["absence"] and f"{row['absence']}s") for cells, row in zip(rows, tokens, strict=True)]
+    return report(values, tokens, (*header, "ABSENCE"), with_absence)
 
 
 COMMAND = Command(
@@ -98,9 +118,12 @@ A token is a secret: keep files that contain it at mode 0600. Only root and the 
 In a secure cluster each call creates a new token, on an admin host. That host must be up when the token is used, and
 only there can it be listed and revoked, by its ID or its text.
 
+Use --ephemeral for a group that scales automatically. The removal of an absent host keeps the token valid.
+
 Without --secure there is one token, and it has no limits. It contains the cluster's key, so anyone who has it can do
 all that a member can.
 
-JSON of list: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts}].""",
+JSON of list: [{id, state: valid | expired | used up | revoked, expires (ISO 8601), uses, max_uses, hosts,
+absence (in seconds, or null)}].""",
     takes_args=True,
 )

@@ -1,4 +1,4 @@
-"""`appswitch trust`: converts a running cluster to a secure one, and exports or imports its certificate authority.
+"""`appswitch trust`: converts a running cluster to a secure one, and copies or replaces its certificate authority.
 
 In a secure cluster each host has a certificate, and traffic between hosts uses a WireGuard tunnel. The conversion has
 three stages: hosts enroll (`init`), move their traffic into the tunnel, and then reject all other traffic (`enforce`).
@@ -12,22 +12,23 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from appswitch.cli.ask import ask, ask_own
+from appswitch.cli.ask import ask, ask_own, require_capability
+from appswitch.cli.key_replacement import SETTLE_TIME, replace_keys
 from appswitch.cli.main import print_result, print_status, warn
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.output import Row, printable, report
 from appswitch.control.errors import SwitchError
-from appswitch.control.requests import GetTrustStatus, ListMembers, ManageKeys, ManageTrust
+from appswitch.control.requests import GetStatus, GetTrustStatus, ListMembers, ManageTrust
+from appswitch.model import capabilities
 from appswitch.text import saved_text
 
-_FORCE = Option("--force", help="enforce even if some hosts are not ready; those without a certificate are cut off")
+_FORCE = Option("--force", help="enforce or rotate even if some hosts are not ready, and so may be cut off")
 #: The numbers of the last two stages.
 _ENCRYPTING, _ENFORCED = 1, 2
-#: Seconds to let handshakes finish that began before a change of key or address.
-_SETTLE_TIME = 1.5
 _EXIT_UNCONFIRMED = 3
 #: Seconds to wait for the hosts to complete a step.
 _STEP_TIMEOUT = 15.0
+_RETRY_INTERVAL = 1.0
 _MAX_FILE_SIZE = 16 << 10
 _STAGE_MESSAGES = {
     "off": "This host is not in a secure cluster.",
@@ -49,12 +50,14 @@ def main(values: Values) -> int:
             return _show_trust(values, status) or (_EXIT_UNCONFIRMED if waiting else 0)
         case ["enforce"]:
             return _enforce(values)
+        case ["rotate"]:
+            return _rotate(values)
         case ["export", path]:
             return _export(values, path)
         case ["import", path]:
             ask_own(values, ManageTrust(action="import", pem=_read_authority(path)))
             return print_status("This host is an admin now.")
-    raise UsageError("unknown subcommand: give none, init, enforce, export FILE or import FILE")
+    raise UsageError("unknown subcommand: give none, init, enforce, rotate, export FILE or import FILE")
 
 
 def _has_enrolled_or_failed(host: Row) -> bool:
@@ -97,7 +100,7 @@ def _enforce(values: Values) -> int:
         ask_own(values, ManageTrust(action="advance", stage=_ENCRYPTING))
         if not _wait_until(lambda: ask_own(values, ManageTrust(action="check"))["moved"]) and not force:
             raise SwitchError("some hosts have not moved their services into the tunnel yet: repeat this command")
-        time.sleep(_SETTLE_TIME)
+        time.sleep(SETTLE_TIME)
         ask_own(values, ManageTrust(action="advance", stage=_ENFORCED))
         _wait_until(lambda: live <= _hosts_in_tunnel(values))
     unconfirmed = ask_own(values, ManageTrust(action="spread"))  # sends the new stage to all hosts
@@ -105,26 +108,31 @@ def _enforce(values: Values) -> int:
     return _show_trust(values, ask(values, GetTrustStatus())) or report_unconfirmed(unconfirmed, "is cut off")
 
 
-def replace_keys(values: Values, command: str) -> None:
-    """Replace all cluster keys with one new key. Hosts that are down get it when they return.
-
-    Raises SwitchError if a step fails. Its message asks the user to repeat `command`.
-    """
-
-    def change(action: str, key: str | None = None) -> list[str]:
-        """Apply a key action, and return the names of the cluster's keys, the primary first."""
-        return [row["key"] for row in ask_own(values, ManageKeys(action=action, key=key, force=True))]
-
+def _rotate(values: Values) -> int:
+    """Replace the authority and then the cluster's keys, or finish doing so."""
+    require_capability(values, "trust rotate", capabilities.FLEETS)
+    before, deadline = ask(values, GetTrustStatus()), time.monotonic() + _STEP_TIMEOUT
+    # A host that has just failed is an obstacle until gossip notices.
+    while obstacle := ask_own(values, ManageTrust(action="rotate", force=values.flag("--force"))):
+        if time.monotonic() > deadline or "too old" in obstacle:
+            raise SwitchError(printable(f"nothing was changed, because {obstacle}"))
+        time.sleep(_RETRY_INTERVAL)
     try:
-        primary, *others = change("list")
-        for key in others:
-            change("remove", key)
-        if new_keys := [key for key in change("add") if key != primary]:
-            change("use", new_keys[0])
-        time.sleep(_SETTLE_TIME)
-        change("remove", primary)
+        result = ask_own(values, ManageTrust(action="announce"))
     except SwitchError as error:
-        raise SwitchError(f"the cluster's key was not replaced ({error}): repeat `{command}`") from None
+        raise SwitchError(f"the rotation is not complete ({error}): repeat `appswitch trust rotate`") from None
+    replace_keys(values, "appswitch trust rotate")
+    ask_own(values, ManageTrust(action="finish"))
+    code = _show_trust(values, ask(values, GetTrustStatus()))
+    warn("earlier tokens and exports are invalid now: create new tokens, and run `appswitch trust export FILE`")
+    own_name = ask(values, GetStatus())["cluster"]["name"]
+    for host in before["hosts"]:
+        if host["admin"] and host["state"] == "enrolled" and host["name"] not in (own_name, *result["away"]):
+            warn(printable(f"{host['name']} is no longer an admin: to make it one, import the new export there"))
+    for name in result["away"]:
+        warn(printable(f"{name} was away, and must join again: run `appswitch leave` there, and use a new token"))
+    unconfirmed = report_unconfirmed(result["unconfirmed"], "still trusts the old authority")
+    return code or unconfirmed or (_EXIT_UNCONFIRMED if result["away"] else 0)
 
 
 def report_unconfirmed(hosts: Mapping[str, str], effect: str) -> int:
@@ -183,13 +191,14 @@ def _read_authority(path: str) -> str:
 
 COMMAND = Command(
     "trust",
-    "[init | enforce | export FILE | import FILE] [OPTIONS]",
-    "Show the hosts' certificates, make a running cluster secure, or copy its authority.",
+    "[init | enforce | rotate | export FILE | import FILE] [OPTIONS]",
+    "Show the hosts' certificates, make a running cluster secure, or copy or replace its authority.",
     (_FORCE, OUTPUT, RUN_DIR),
     main,
     """
     init           make this host the admin; all members get certificates
     enforce        move all traffic into the tunnel, and accept nothing else
+    rotate         replace the authority, so that removed admins and old exports lose their power
     export FILE    save the authority's certificate and key (- for stdout)
     import FILE    make this host an admin, too (- for stdin)
 
@@ -197,9 +206,13 @@ A new cluster needs only `appswitch up --secure`. To convert a running one, upgr
 fingerprints that `appswitch trust` shows on the hosts, and run enforce. Open connections stay. Each step can be
 repeated if it was interrupted. enforce ends by replacing the cluster's keys with a new one.
 
-Exit code 3: done, but a host has not enrolled or confirmed.
+rotate keeps all connections. Afterwards this host is the only admin, earlier tokens are invalid, and hosts that were
+away must join again. Repeat it if it was interrupted.
+
+Exit code 3: done, but a host was away, or has not enrolled or confirmed.
 
 JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
-hosts: [{name, state: enrolled | waiting | removed (or it has left), admin, tunnel, fingerprint, problems}]}.""",
+hosts: [{name, state: enrolled | waiting | removed (or it has left) | away (during rotate), admin, tunnel, fingerprint,
+problems}]}.""",
     takes_args=True,
 )

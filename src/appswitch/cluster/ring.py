@@ -3,7 +3,7 @@
 Any host can change the ring, and it is replicated as a whole. Each key, and the choice of the primary, has a logical
 timestamp ("stamp") larger than all that the changing host knew. Merging takes the later of each, so all hosts converge
 in whatever order changes arrive. A removed key stays as a tombstone, a name without a secret, so that a host that was
-away cannot bring it back.
+away cannot bring it back. Only the latest tombstones are retained, and they stand for all earlier ones, too.
 """
 
 from __future__ import annotations
@@ -119,11 +119,20 @@ class Ring:
         for name, key in other.known.items():
             if name not in known or key._order > known[name]._order:
                 known[name] = key
+        for name in (*self._forgotten(other), *other._forgotten(self)):
+            if name != chosen.primary:
+                del known[name]
         primary = known[chosen.primary]
         if primary.secret is None:
             # One side removed the key while the other made it primary. The choice as primary wins.
             known[chosen.primary] = RingEntry(primary.stamp + 1, chosen.secret)
         return Ring(_bounded(known, chosen.primary), chosen.primary, chosen.stamp)
+
+    def _forgotten(self, other: Ring) -> list[str]:
+        """Return the keys of `other` that this ring lacks, and that are older than its full set of tombstones."""
+        stamps = [key.stamp for key in self.known.values() if key.secret is None]
+        horizon = min(stamps) if len(stamps) >= MAX_REMOVED else 0
+        return [name for name in other.names if name not in self.known and other.known[name].stamp < horizon]
 
     def _check(self, name: str) -> None:
         if not self.has(name):

@@ -280,12 +280,28 @@ class ManageKeys(ControlRequest, op="key"):
 class ManageTrust(ControlRequest, op="trust"):
     """Administers a secure cluster. The comments name the action that reads each field."""
 
-    action: Literal["init", "token", "tokens", "revoke", "remove", "export", "import", "check", "advance", "spread"]
+    action: Literal[
+        "init",
+        "token",
+        "tokens",
+        "revoke",
+        "remove",
+        "export",
+        "import",
+        "check",
+        "advance",
+        "spread",
+        "rotate",
+        "announce",
+        "finish",
+    ]
     ttl: Seconds = 24 * 3600.0  # token
     uses: int = 0  # token; 0 means any number
     hosts: str = "*"  # token
     id: str = ""  # revoke
     name: str = ""  # remove
-    force: bool = False  # remove
+    absence: Annotated[int, (0, 10**9)] = 0  # token; in seconds, and 0 means that its hosts are not ephemeral
+    keep_token: bool = False  # remove
+    force: bool = False  # remove, rotate
     pem: str = ""  # import
     stage: int = 0  # advance

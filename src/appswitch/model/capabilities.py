@@ -5,7 +5,9 @@ Add a name for each feature that an older switch would ignore or misread.
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
 OWNERS, RESERVATIONS = "owners", "reservations"
-CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS, RESERVATIONS)
+#: Ephemeral tokens, `members remove --keep-token` and `trust rotate`.
+FLEETS = "fleets"
+CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS, RESERVATIONS, FLEETS)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -1,4 +1,8 @@
-"""Loads and saves trust.json: a secure host's keys, the signed membership `statements`, and an admin's join tokens."""
+"""Loads and saves trust.json: a secure host's keys, the signed membership `statements`, and an admin's join tokens.
+
+Format 1 is that of version 0.3.0. Format 2 has the same keys, and is written once their content has something that
+0.3.0 would misread. Until then, a supervisor of 0.3.0 can share the file with a newer router.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ from appswitch.model import tunnel
 
 log = logging.getLogger("appswitch.supervisor")
 
-_FORMAT = 1
+_FORMATS = (1, 2)
 
 
 @dataclass(repr=False)
@@ -33,6 +37,17 @@ class TrustState:
     #: The number of other members.
     others: int = 0
     is_removed: bool = False
+    format: int = 1
+    #: This host's certificate, which `statements` lose some time after its removal.
+    certificate: bytes = b""
+    #: The latest changes of the authority (trust/succession.py), oldest first.
+    successions: list[bytes] = field(default_factory=list)
+    #: Whether this host has replaced the authority, but `trust rotate` has not finished.
+    is_rotating: bool = False
+    #: Whether the authority was replaced without this host.
+    is_left_out: bool = False
+    #: The name of another admin host that is replacing the authority.
+    rotating_admin: str = ""
 
 
 def path_beside(membership_path: str, name: str = "trust") -> str:
@@ -55,14 +70,28 @@ def load(membership_path: str) -> TrustState | None:
             if os.fstat(file.fileno()).st_uid != os.geteuid():
                 raise SwitchError(f"{path}, which has this host's keys, belongs to another user: {remedy}")
             document = json.load(file)
-        if document["format"] != _FORMAT:
+        if document["format"] not in _FORMATS:
             raise SwitchError(f"{path} is from a later version of AppSwitch: use that version")
         keys = (b64decode(document[key]) for key in ("secret", "tunnel_secret", "authority", "authority_secret"))
         secret, tunnel_secret, authority, authority_secret = keys
         statements, tokens = list(map(b64decode, document["statements"])), list(map(list, document["tokens"]))
         label, others, is_removed = str(document["label"]), document["others"], document.get("is_removed", False)
         return TrustState(
-            label, secret, tunnel_secret, authority, authority_secret, statements, tokens, others, is_removed
+            label,
+            secret,
+            tunnel_secret,
+            authority,
+            authority_secret,
+            statements,
+            tokens,
+            others,
+            is_removed,
+            format=document["format"],
+            certificate=b64decode(document.get("certificate", "")),
+            successions=list(map(b64decode, document.get("successions", ()))),
+            is_rotating=bool(document.get("is_rotating")),
+            is_left_out=bool(document.get("is_left_out")),
+            rotating_admin=str(document.get("rotating_admin", "")),
         )
     except (FileNotFoundError, NotADirectoryError):
         return None
@@ -75,7 +104,7 @@ def load(membership_path: str) -> TrustState | None:
 def save(membership_path: str, state: TrustState) -> None:
     """Save the state atomically. Raises SwitchError."""
     path = path_beside(membership_path)
-    text = json.dumps({"format": _FORMAT} | vars(state), default=lambda data: b64encode(data).decode())
+    text = json.dumps(vars(state), default=lambda data: b64encode(data).decode())
     try:
         storage.write_atomically(path, text.encode())
     except OSError as error:

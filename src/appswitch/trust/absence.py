@@ -12,8 +12,6 @@ from collections.abc import Collection
 from appswitch.trust.certificates import CertifiedHost
 from appswitch.trust.ledger import Ledger
 
-#: The limits of a stated absence, in seconds.
-MIN_ABSENCE, MAX_ABSENCE = 5, 365 * 86400
 #: With more seconds than this between two observations, this host was asleep or stalled.
 MAX_GAP = 5.0
 #: After this many seconds in which an admin has reached only a minority, it concludes that the others are gone.

@@ -13,6 +13,7 @@ from appswitch.trust.ledger import Ledger
 from appswitch.trust.signing import Untrusted
 
 MAX_TOKENS = 256
+_ID_LENGTH = 12
 _NEW_TOKEN_HINT = "create another with `appswitch token` on an admin host"
 
 
@@ -29,7 +30,7 @@ class IssuedToken(NamedTuple):
 
     @property
     def id(self) -> str:
-        return self.digest[:12]
+        return self.digest[:_ID_LENGTH]
 
     @property
     def is_well_formed(self) -> bool:
@@ -59,6 +60,10 @@ def reconciled(tokens: Iterable[IssuedToken], ledger: Ledger) -> list[IssuedToke
 
 def digest_of(secret: bytes) -> str:
     return hashlib.sha256(secret).hexdigest()
+
+
+def id_of(secret: bytes) -> str:
+    return digest_of(secret)[:_ID_LENGTH]
 
 
 def with_token(

@@ -2,7 +2,7 @@
 
 The next ledger certifies the same names, keys and tunnel addresses, so no tunnel changes. It has only the hosts that
 took part, which also drops all former hosts. A *succession* is a statement with which the old authority names the new
-one and these hosts: [old certificate, new certificate, keys of the hosts, names of those left out].
+one and these hosts: [old certificate, new certificate, keys of the hosts, names of those left out, user, host].
 Once a host has followed it, nothing that the old key signs counts there.
 """
 
@@ -11,6 +11,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 from typing import NamedTuple
 
+from appswitch.text.names import format_names
 from appswitch.trust import statements
 from appswitch.trust.certificates import Authority, CertificateRequest, issuer_id
 from appswitch.trust.ledger import ENFORCED, Ledger
@@ -26,7 +27,29 @@ class Succession(NamedTuple):
     authority: Authority
     hosts: frozenset[bytes]
     away: list[str]
+    user: str
+    host: str
     statement: bytes
+
+
+def obstacle(ledger: Ledger, present: Collection[str], live: Collection[str], *, force: bool) -> str | None:
+    """Return why the authority should not be replaced for only the members `present`, or None. Gossip sees `live`."""
+    if outdated := [name for name in ledger.outdated() if name in present]:
+        return f"some hosts are too old ({format_names(outdated)}): run `appswitch up --upgrade` there, or remove them"
+    away = sorted(ledger.members.keys() - set(present))
+    if force:
+        return None
+    if blocked := [name for name in away if name in live]:
+        return (
+            f"some hosts are up but do not answer ({format_names(blocked)}): open the tunnel's TCP port there, or add "
+            "--force to cut them off"
+        )
+    if len(away) > len(present):
+        return (
+            f"most hosts are away ({format_names(away)}), so this one may be cut off: check its network, or add "
+            "--force to make them all join again"
+        )
+    return None
 
 
 def next_ledger(
@@ -46,21 +69,25 @@ def next_ledger(
     return result
 
 
-def announce(ledger: Ledger, admin: Signer, successor: Ledger) -> Succession:
+def announce(ledger: Ledger, admin: Signer, successor: Ledger, user: str, host: str) -> Succession:
     """Return the succession from `ledger`, whose authority's key is `admin`, to `successor`."""
     keys = sorted(host.key for host in successor.members.values())
     away = sorted(ledger.members.keys() - successor.members.keys())
-    fields: list[object] = [ledger.authority.der, successor.authority.der, keys, away]
+    fields: list[object] = [ledger.authority.der, successor.authority.der, keys, away, user, host]
     return read(statements.sign(admin, _KIND, fields))
 
 
 def read(statement: bytes) -> Succession:
     """Parse a succession, and verify that the authority that it replaces has signed it. Raises Untrusted."""
     match statement[:1], statements.fields_of(statement):
-        case b"a", [bytes(old), bytes(new), list(keys), list(away), *_] if all(isinstance(key, bytes) for key in keys):
+        case b"a", [bytes(old), bytes(new), list(keys), list(away), str(user), str(host), *_] if all(
+            isinstance(key, bytes) for key in keys
+        ):
             previous = Authority(old)
             if statements.is_signed_by(statement, previous.key):
-                return Succession(previous, Authority(new), frozenset(keys), list(map(str, away)), statement)
+                return Succession(
+                    previous, Authority(new), frozenset(keys), list(map(str, away)), user, host, statement
+                )
     raise Untrusted("the change of the authority is malformed, or not signed by the previous one")
 
 
@@ -82,10 +109,6 @@ def follow(
         return chain, None
     ledger = Ledger(current)
     ledger.merge(offered)
-    if ledger.stage != ENFORCED:
-        raise Untrusted("the new authority's list of members is incomplete")
-    if ledger.host(own_key) is None:
-        if not ledger.checkpoints:
-            raise Untrusted("the new authority's list of members lacks this host")
-        return chain, None
+    if ledger.stage != ENFORCED or ledger.host(own_key) is None:
+        raise Untrusted("the new authority's list of members is incomplete, or lacks this host")
     return chain, ledger

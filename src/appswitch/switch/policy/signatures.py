@@ -20,6 +20,12 @@ def admin_secret(membership_path: str) -> bytes:
     return stored.authority_secret if stored and not stored.is_removed else b""
 
 
+def rotating_admin(membership_path: str) -> str:
+    """Return the name of another admin host that is replacing the authority, or "". Raises SwitchError."""
+    stored = trust_file.load(membership_path)
+    return stored.rotating_admin if stored else ""
+
+
 def prove(secret: bytes, id_: str, packed: bytes) -> bytes:
     from appswitch.trust import signing  # imported lazily, because few clusters need it
 

@@ -20,6 +20,7 @@ from appswitch.model.policy.document.reader import Invalid, PolicyDocument, read
 from appswitch.model.policy.document.review import failed_tests
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.versions import MAX_PACKED_SIZE, Version, id_of, is_behind, number_of
+from appswitch.switch import audit_log
 from appswitch.switch.policy import cut, exchange, health, history, owners, signatures, users
 from appswitch.switch.policy.exchange import CutReport, Head, PolicyFailure
 from appswitch.switch.policy.history import History
@@ -95,6 +96,8 @@ class Store:
                 "only an admin host may change the policy of a secure cluster: `appswitch trust` shows which they are"
             )
         document = self._validate(text, allow_unknown_keys)
+        if self.table.trust.authority() and (admin := signatures.rotating_admin(self.membership_path)):
+            raise SwitchError(f"{admin} is replacing the cluster's authority: afterwards, apply the policy there")
         with self._locked():
             stored = self._catch_up()
             if stored.current != after:
@@ -235,6 +238,11 @@ class Store:
         detail = f"in force, applied by {version.user} on {version.host}"
         events.add(self.table.directory, [event.Event(event.POLICY, event.CHANGED, version.title, detail)])
         log.info("%s is in force, applied by %.80r on %.80r", version.title, version.user, version.host)
+        if self.table.trust.authority():
+            entry = audit_log.AuditEntry(
+                audit_log.POLICY_APPLIED, version.title, version.user, version.host, version.note
+            )
+            audit_log.record(self.membership_path, [entry], quiet=True)
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

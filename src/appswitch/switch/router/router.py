@@ -373,6 +373,10 @@ class Router:
     def live_names(self) -> list[str]:
         return [member.name for member in self._members.others()] if self._is_gossiping else []
 
+    def left_names(self) -> list[str]:
+        members = self._members.node.members() if self._is_gossiping else []
+        return [member.name for member in members if member.state == MemberState.LEFT]
+
     def on_trust_changed(self, removed_names: list[str]) -> None:
         """Expel removed members and follow the stage of trust. Once it is enforced, restart to gossip in the tunnel."""
         if not self._is_gossiping or (stage := self._trust.stage) is None:

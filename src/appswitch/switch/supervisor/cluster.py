@@ -184,7 +184,8 @@ class Cluster:
         """Forward the request to the router, whose reply goes to the client."""
         self._check_ready(client)
         self._require_router()
-        self._children.send(self._router, messages.TrustRequest(self._register_request(client), request.message()))
+        message = {**request.message(), "caller": [client.uid, client.pid]}  # for the audit log
+        self._children.send(self._router, messages.TrustRequest(self._register_request(client), message))
 
     def release_reservations(self, client: ControlClient, request: ReleaseReservations) -> None:
         """Forward the request to the router, whose reply goes to the client."""

@@ -24,6 +24,7 @@ from appswitch.switch.trust_file import TrustState
 from appswitch.trust import certificates, issued_tokens, signing
 from appswitch.trust.ledger import ENFORCED
 from appswitch.trust.signing import Signer, Untrusted
+from appswitch.trust.statements import LEVEL
 
 #: Seconds for the whole exchange with the admin.
 TIMEOUT = 6.0
@@ -46,7 +47,7 @@ async def enroll(
     request = certificates.make_request(Signer(stored.secret), name, signing.tunnel_key(stored.tunnel_secret))
     try:
         async with asyncio.timeout(TIMEOUT), tls.connect_to_authority(admin, pin) as link:
-            reply = await link.ask({"op": "enroll", "request": request, "any_range": True, **proof})
+            reply = await link.ask({"op": "enroll", "request": request, "any_range": True, "level": LEVEL, **proof})
             stored.authority, stored.statements = link.certificate, tls.byte_strings(reply, "statements")
             ring = Ring.of(reply.get("ring"))
     except (OSError, EOFError) as error:
@@ -95,7 +96,9 @@ def admit(identity: HostCredentials, message: tls.Message, ring: Ring, live_name
                 f"this host was certified as {existing.name} before: run `appswitch leave`, then join again"
             )
         return
-    ledger.add(ledger.certificate(admin, request, token.id if token else ""))
+    id_, absence = (token.id, token.absence) if token else ("", 0)
+    issuer = certificates.issuer_id(identity.host.key)
+    ledger.add(ledger.certificate(admin, request, id_, issuer=issuer, absence=absence, now=time.time()))
     identity.tokens = [
         issued._replace(uses=issued.uses + 1) if issued is token else issued for issued in identity.tokens
     ]

@@ -22,15 +22,17 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.wireguard import TunnelError, WireGuardDevice
 from appswitch.model import tunnel
-from appswitch.switch import trust_file
+from appswitch.switch import audit_log, trust_file
 from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses
 from appswitch.switch.policy.exchange import HEAD
-from appswitch.switch.router.secure import clones, connections, enrollment, tls
+from appswitch.switch.router.secure import auditing, clones, connections, tls
+from appswitch.switch.router.secure.admission import Admission
 from appswitch.switch.router.secure.exchange import LedgerSync
 from appswitch.switch.router.secure.identity import HostCredentials, removal_message
 from appswitch.switch.router.secure.mesh import DOWN, UNKNOWN, UP, Mesh
 from appswitch.table import changes
 from appswitch.table.store import Table
+from appswitch.trust import issued_tokens
 from appswitch.trust import ledger as statements
 from appswitch.trust.certificates import CertifiedHost
 from appswitch.trust.ledger import ENFORCED, HostEndpoint
@@ -65,6 +67,9 @@ class RouterInterface(Protocol):
     def live_names(self) -> list[str]:
         """Return the names of the other members that gossip sees alive."""
 
+    def left_names(self) -> list[str]:
+        """Return the names of the members that have announced their shutdown."""
+
     def on_trust_changed(self, removed_names: list[str]) -> None:
         """Handle a change of the ledger. `removed_names` are the members that it has removed."""
 
@@ -86,7 +91,14 @@ class SecureMember:
         report_clone = partial(self._set_problem, "clone")
         self.clones = clones.CloneWatch(identity, self.transport, lambda: router.here.address, report_clone)
         self._lock = asyncio.Lock()
-        self._applied_digest = b""
+        self._membership_path, self._admission = membership_path, Admission(identity, membership_path, self.apply)
+        #: Set when this host has tried once to sync with all members.
+        self.introduced = asyncio.Event()
+        self._applied_digest, self._applied_pin = b"", self.ledger.authority.pin
+        #: The members as of the last change, and their addresses outside the tunnel.
+        self._members, self._outer = list(self.ledger.members.values()), self._endpoint_addresses(identity.peers)
+        #: The outer addresses of hosts whose removal is too old to be in the ledger, until their connections are reset.
+        self._dropped_outer: set[str] = set()
         self._peers: list[CertifiedHost] = identity.peers
         self._reset_rounds_left = _MAX_RESET_ROUNDS
         self._run_dir = RunDir(os.path.dirname(table.directory))
@@ -116,16 +128,15 @@ class SecureMember:
             raise SwitchError(str(error)) from None
         listener.setblocking(False)
         self._router.spawn(self.transport.accept(listener))
-        introduced = asyncio.Event()
 
         async def introduce() -> None:
             await self.exchange.sync_all(reached=self._reached)
-            introduced.set()
+            self.introduced.set()
             await self._keep_in_sync()
 
         self._router.spawn(introduce())
         with suppress(TimeoutError):
-            await asyncio.wait_for(introduced.wait(), INTRODUCTION_TIMEOUT if wait else 0)
+            await asyncio.wait_for(self.introduced.wait(), INTRODUCTION_TIMEOUT if wait else 0)
         if wait and self._reached:  # the members may know a later endpoint than the trust file
             await self.clones.refuse_start(self._router.here.bind)
         self._router.spawn(self.clones.watch())
@@ -215,7 +226,7 @@ class SecureMember:
 
     async def _apply(self) -> str | None:
         async with self._lock:
-            digest = self.ledger.digest
+            digest = self.ledger.digest + bytes([self.identity.is_member])
             if digest != self._applied_digest or self.problems.keys() & _APPLY_STEPS:
                 await self._apply_changes()
                 self._applied_digest = digest
@@ -224,6 +235,9 @@ class SecureMember:
     async def _apply_changes(self) -> None:
         """Bring the trust file, the table, the tunnel and the open connections in line with the ledger."""
         identity, previous_peers, self._peers = self.identity, self._peers, self.identity.peers
+        identity.tokens = issued_tokens.reconciled(identity.tokens, self.ledger)
+        self.transport.refresh()
+        self._record_changes()
         try:
             identity.save()
             self._set_problem("file", None)
@@ -232,7 +246,11 @@ class SecureMember:
         if not identity.is_member and "removed" not in self.problems:
             self._set_problem("removed", removal_message(identity))
         self._write_table()
-        removed_names = [host.name for host in set(previous_peers) - set(self._peers)]
+        keys = {host.key for host in self._peers}
+        removed_names = [host.name for host in previous_peers if host.key not in keys]
+        previous_outer, self._outer = self._outer, self._endpoint_addresses(self._peers)
+        if any(self.ledger.host(host.key) is None for host in previous_peers):
+            self._dropped_outer |= previous_outer - self._outer
         if removed_names:
             log.info("no longer in the cluster: %s", ", ".join(removed_names))
             self._reset_rounds_left = _MAX_RESET_ROUNDS
@@ -241,19 +259,23 @@ class SecureMember:
         if removed_names:
             await self._reset_connections()
 
+    def _record_changes(self) -> None:
+        audit_log.record(self._membership_path, list(auditing.changes(self.identity, self._members, self._applied_pin)))
+        self._members, self._applied_pin = list(self.ledger.members.values()), self.ledger.authority.pin
+
     def _write_table(self) -> None:
         """Once trust is enforced, write the authority and the members' tunnel addresses for the other processes."""
         if self.ledger.stage < ENFORCED:
             return
-        hosts, is_new = (self.identity.host, *self._peers), self._table.trust.authority() is None
+        hosts, previous_key = (self.identity.host, *self._peers), self._table.trust.authority()
         try:
-            if is_new:
+            if previous_key is None:
                 connections.record_gateway_connections(self._run_dir, self._endpoint_addresses(self._peers))
             self._table.trust.put(self.ledger.authority.key, {host.address: host.name for host in hosts})
             self._set_problem("table", None)
         except OSError as error:
             self._set_problem("table", f"cannot write the members ({error.strerror}): free space in the run directory")
-        if is_new:
+        if previous_key != self.ledger.authority.key:
             changes.wake(self._table.directory, HEAD)  # wake the policy store, because an admin signs its policies
 
     async def _update_peers(self) -> None:
@@ -267,13 +289,16 @@ class SecureMember:
     async def _reset_connections(self) -> None:
         members = {host.address for host in (self.identity.host, *self.identity.peers)}
         others = (host for host in self.ledger.certified() if host.key != self.identity.host.key)
-        removed_addresses = self._endpoint_addresses(others) - self._endpoint_addresses(self.identity.peers)
+        former = self._endpoint_addresses(others) | self._dropped_outer
+        removed_addresses = former - self._endpoint_addresses(self.identity.peers)
         with suppress(OSError):
             remaining = await asyncio.to_thread(
                 connections.reset_removed, self._run_dir, members, removed_addresses, self.ledger.authority.network
             )
             # Repeat, because a starting switch adopts its programs and their connections a moment later.
             self._reset_rounds_left = self._reset_rounds_left - 1 if remaining or removed_addresses else 0
+        if self._reset_rounds_left <= 0:
+            self._dropped_outer = set()
 
     def _endpoint_addresses(self, hosts: Iterable[CertifiedHost]) -> set[str]:
         return {announced.address for host in hosts if (announced := self.ledger.endpoint(host.key))}
@@ -333,10 +358,12 @@ class SecureMember:
     async def _serve(self, link: tls.TlsConnection) -> None:
         message = await link.receive()
         if message.get("op") == "enroll":
-            enrollment.admit(self.identity, message, self._router.ring, self._router.live_names())
-            if problem := await self.apply():
-                raise Untrusted(f"the admin {problem}")
-            await link.send({"statements": [*self.ledger.statements.values()], "ring": self._router.ring.document()})
+            with suppress(TimeoutError):  # a trust file from a backup lacks the latest revocations
+                await asyncio.wait_for(self.introduced.wait(), INTRODUCTION_TIMEOUT)
+            granted = await self._admission.serve(link, message, self._router.ring, self._router.live_names())
+            await link.send({"statements": granted, "ring": self._router.ring.document()})
+        elif message.get("op") == "live" and self.ledger.is_member(self.ledger.authority.host(link.certificate).key):
+            await link.send({"live": self._router.live_names()})
         elif message.get("op") == clones.OP:
             await self.clones.serve(link, message)
         elif message.get("op") == "sync":

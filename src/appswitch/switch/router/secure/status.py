@@ -25,11 +25,12 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
     problems = reports.get("", [])  # in `reports`, this host is named ""
     if cluster is None or stored is None or stored.label != cluster["label"] or not stored.authority:
         return {"stage": "off", "authority": None, "hosts": [], "clear_connections": None, "problems": problems}
-    ledger = HostCredentials(membership_path, stored).ledger  # the signed statements about who is a member
+    identity = HostCredentials(membership_path, stored)
+    ledger = identity.ledger  # the signed statements about who is a member
 
     def row(name: str, state: str, key: bytes | None = None) -> dict[str, Any]:
         is_own = name == cluster["name"]
-        member = {} if state == "removed" else members.get(name, {})
+        member = {} if state in ("removed", "away") else members.get(name, {})
         endpoint = ledger.endpoint(key) if key else None
         return {
             "name": name,
@@ -49,6 +50,10 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
     for name in members.keys() - ledger.members.keys() - {cluster["name"]}:
         if members[name]["state"] != "left":
             hosts[name] = row(name, "waiting")
+    away = identity.successions[-1].away if identity.successions else []
+    hosts = {name: row(name, "away") for name in away} | hosts
+    if identity.is_left_out:
+        hosts = {cluster["name"]: row(cluster["name"], "away", identity.host.key) | {"problems": problems}}
     return {
         "stage": STAGES[ledger.stage],
         "authority": fingerprint(ledger.authority.der),

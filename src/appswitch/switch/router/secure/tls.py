@@ -3,6 +3,9 @@
 Each message is a MessagePack map with a 4-byte length prefix. Members present their certificates to each other. A
 joining host has none, and knows only the hash of the authority's certificate. It requests the server name "authority",
 for which an admin host presents that certificate itself.
+
+A certificate here only proves which key the peer has: the ledger says whether that key is a member's. So hosts can
+talk while one of them has a certificate of the previous authority, or of the next.
 """
 
 from __future__ import annotations
@@ -14,7 +17,7 @@ import os
 import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from typing import Any
 
 import msgpack
@@ -45,6 +48,7 @@ class TlsConnection:
         self._reader, self._writer = reader, writer
         #: The peer's certificate in DER, or empty if it presented none.
         self.certificate: bytes = writer.get_extra_info("ssl_object").getpeercert(binary_form=True) or b""
+        self.address = str((writer.get_extra_info("peername") or [""])[0])
 
     async def send(self, message: Message) -> None:
         data = msgpack.packb(message)
@@ -101,7 +105,10 @@ async def connect_to_authority(address: tuple[str, int], pin: bytes) -> AsyncIte
     context.verify_mode = ssl.CERT_NONE
     async with _connect(address, context, _AUTHORITY_NAME) as link:
         if hashlib.sha256(link.certificate).digest() != pin:
-            raise Untrusted("the host there is not an admin of this cluster: create a new token on one")
+            raise Untrusted(
+                "the host there is not an admin of this cluster, or `trust rotate` has replaced the token's authority: "
+                "create a new token on an admin host"
+            )
         yield link
 
 
@@ -110,12 +117,26 @@ class TlsTransport:
 
     def __init__(self, identity: HostCredentials, serve: Callable[[TlsConnection], Awaitable[None]]) -> None:
         self._identity, self._serve = identity, serve
-        self._client, self._server = _context(ssl.PROTOCOL_TLS_CLIENT), _context(ssl.PROTOCOL_TLS_SERVER)
-        for context in (self._client, self._server):
-            _load_certificate(context, identity.host.der, identity.signer)
-            context.load_verify_locations(cadata=identity.ledger.authority.der)
-        self._server.verify_mode, self._server.sni_callback = ssl.CERT_OPTIONAL, self._choose_certificate
         self._serving: dict[asyncio.Task[None], None] = {}
+        self._loaded: list[bytes] = []
+        self.refresh()
+
+    def refresh(self) -> None:
+        """Start to use this host's current certificate, and the authorities that it now knows."""
+        identity, proposal = self._identity, self._identity.ledger.proposal
+        authorities = [identity.ledger.authority.der, *(each.previous.der for each in identity.successions)]
+        authorities += [proposal.authority] if proposal and proposal.authority else []
+        if self._loaded == [identity.host.der, *authorities]:
+            return
+        client, server = _context(ssl.PROTOCOL_TLS_CLIENT), _context(ssl.PROTOCOL_TLS_SERVER)
+        for context in (client, server):
+            _load_certificate(context, identity.host.der, identity.signer)
+        for der in authorities:
+            with suppress(ssl.SSLError):  # a proposal may have a certificate that OpenSSL rejects
+                server.load_verify_locations(cadata=der)
+        client.verify_mode = ssl.CERT_NONE  # its users check the server's key
+        server.verify_mode, server.sni_callback = ssl.CERT_OPTIONAL, self._choose_certificate
+        self._client, self._server, self._loaded = client, server, [identity.host.der, *authorities]
 
     def _choose_certificate(self, connection: ssl.SSLObject | ssl.SSLSocket, name: str | None, _: object) -> None:
         if name == _AUTHORITY_NAME and self._identity.admin is not None:
@@ -129,7 +150,7 @@ class TlsTransport:
         if (endpoint := self._identity.ledger.endpoint(host.key)) is None:
             raise Untrusted("it has never announced an address")
         async with _connect((endpoint.address, endpoint.port), self._client, "") as link:
-            if self._identity.ledger.authority.host(link.certificate).key != host.key:
+            if certificates.key_in(link.certificate) != host.key:
                 raise Untrusted(f"another member is at {endpoint.address}")
             yield link
 

@@ -27,9 +27,12 @@ from appswitch.model import tunnel
 from appswitch.switch import identity_files, trust_file
 from appswitch.switch.membership import FOUNDER, Membership
 from appswitch.switch.router.secure import enrollment
+from appswitch.switch.router.secure.auditing import describe_caller
 from appswitch.switch.router.secure.commands import Commands
 from appswitch.switch.router.secure.identity import HostCredentials, load, new_keys, removal_message
 from appswitch.switch.router.secure.member import RouterInterface, SecureMember
+from appswitch.switch.router.secure.rotation import AuthorityRotation
+from appswitch.switch.router.secure.upkeep import AdminUpkeep
 from appswitch.switch.trust_file import TrustState
 from appswitch.table.store import Table
 from appswitch.table.trust import AUTHORITY, PROBLEMS, UNREACHED
@@ -54,6 +57,8 @@ class Trust:
         self._wildcard = ""
         self._problem: str | None = None
         self._conversion_lock = asyncio.Lock()
+        self._commands: Commands | None = None
+        self._upkeep: AdminUpkeep | None = None
 
     @property
     def stage(self) -> int | None:
@@ -129,6 +134,14 @@ class Trust:
             )
             await member.open(wildcard, wait=wait)
             self.member = member
+            rotation = AuthorityRotation(member, self._settings.label, self._table, self._router)
+            rotation.withdraw()
+            self._commands = Commands(
+                member, self._settings.label, self._table.directory, self._membership_path, rotation
+            )
+            self._upkeep = AdminUpkeep(member, self._router)
+            self._router.spawn(self._upkeep.watch_absences())
+            self._router.spawn(self._upkeep.keep_compact())
 
     async def watch(self) -> None:
         """Wait until another member starts to convert the cluster, and then enroll."""
@@ -198,6 +211,9 @@ class Trust:
 
     def _problems_of(self, member: SecureMember) -> list[str]:
         problems, name = [*member.problems.values()], self._settings.name
+        problems += self._upkeep.problems.values() if self._upkeep else ()
+        if member.identity.is_rotating:
+            problems.append("the replacement of the authority is not complete: repeat `appswitch trust rotate`")
         if member.ledger.stage == ledger.ENCRYPTING:
             problems.append(
                 "the conversion to a secure cluster is not complete: run `appswitch trust enforce` on the admin"
@@ -224,14 +240,14 @@ class Trust:
             if request.action == "init":
                 await self._init()
                 return {"ok": True, "result": None}
-            if self.member is None:
+            if self.member is None or self._commands is None:
                 raise SwitchError(self._problem or _NOT_SECURE)
             if not self.member.identity.is_member:
                 raise SwitchError(removal_message(self.member.identity))
             own_address = self._router.here.address, self._settings.gossip_port
             unenrolled = [name for name in names if name not in self.member.ledger.members]
-            commands = Commands(self.member, self._settings.label, self._table.directory)
-            return {"ok": True, "result": await commands.answer(request, own_address, unenrolled)}
+            user = await asyncio.to_thread(describe_caller, message.get("caller"))
+            return {"ok": True, "result": await self._commands.answer(request, user, own_address, unenrolled)}
         except (SwitchError, Untrusted) as error:
             return {"ok": False, "error": str(error)}
 
