@@ -63,8 +63,8 @@ class Cluster:
         self.device, _ = _tunnel_of(self.client)
 
     def _up(self) -> None:
-        self.client.up("--node-interface", "eth0", "--secure")
-        self.server.up("--join", self.client.token())
+        self.client.up("--node-interface", "eth0", "--secure", "--tunnel-ports", "all")
+        self.server.up("--join", self.client.token(), "--tunnel-ports", "all")
         self.bed.hosts.await_members()
 
     def link(self) -> dict[str, Any]:

@@ -19,6 +19,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "A host of the cluster has failed. See `appswitch members`."
+      - alert: AppSwitchTunnelDown
+        expr: appswitch_cluster_tunnels{state="down"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No data passes a tunnel of {{ $labels.instance }}. See `appswitch doctor`."
+      - alert: AppSwitchTlsPortBlocked
+        expr: appswitch_cluster_tunnel_faults{fault="tcp-port"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot send the list of members to a host. See `appswitch doctor`."
       - alert: AppSwitchServiceUnhealthy
         expr: >
           sum by (service) (appswitch_service_instances{state=~"unhealthy|stalled"})

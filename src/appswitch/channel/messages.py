@@ -300,6 +300,13 @@ class TrustRequest(Message, op="trust_request"):
     request: dict[str, Any]
 
 
+class SetTunnelOptions(Message, op="set_tunnel_options"):
+    """The settings --tunnel-mtu and --tunnel-ports have changed."""
+
+    mtu: int
+    ports: str
+
+
 # Router to supervisor
 
 

@@ -95,8 +95,9 @@ JSON: [{name, address, port (the gossip port), state, since (ISO 8601: the last 
 (counts), own (true for this host), version (of AppSwitch), kind (switch or serf), tags (Serf's, by name), policy (the
 ID in force there, or null), policy_error: {id, text} or null, policy_cut (the result of `policy apply --cut`): {id,
 ended, unjudged} or null, drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
-groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {state: up | down | unknown, endpoint,
-port, admin} or null}].
+groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {state: up | down | unknown, fault:
+udp-port | tcp-port | firewall | mtu | route | remote-route | wireguard | remote-wireguard | host | null, mtu, address,
+endpoint, port, admin} or null}].
 The list is empty outside a cluster. In a secure cluster, address is the one in the tunnel. Members of kind serf belong
 only to the Serf cluster of `up --serf`; their services and programs are null.""",
     takes_args=True,

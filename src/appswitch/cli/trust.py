@@ -91,7 +91,7 @@ def _enforce(values: Values) -> int:
         if readiness["obstacles"] and not force:
             raise SwitchError(
                 printable(f"nothing was changed, because {'; '.join(readiness['obstacles'])}: ")
-                + "see `appswitch trust`; upgrade or start those hosts, open their ports, or add --force"
+                + "see `appswitch doctor`; upgrade or start those hosts, open their ports, or add --force"
             )
         members = [row for row in ask(values, ListMembers()) if row["kind"] == "switch"]
         live = {row["name"] for row in members if row["state"] == "alive" and row["tunnel"]}

@@ -175,9 +175,9 @@ def no_multicast_message(index: int) -> Message:
     return _RTM_DELROUTE, ACK, body
 
 
-def query(kind: int, flags: int, request: bytes) -> Iterator[bytes]:
+def query(kind: int, flags: int, request: bytes, protocol: int = socket.NETLINK_ROUTE) -> Iterator[bytes]:
     """Send one REQUEST or DUMP on a new socket, and yield the body of each answer. Raises OSError."""
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, socket.NETLINK_ROUTE) as route:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol) as route:
         route.send(frames.pack(kind, flags, request, 1))
         while True:
             for answer, _, body in frames.messages(route.recv(1 << 17)):

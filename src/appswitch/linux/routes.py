@@ -18,6 +18,7 @@ from appswitch.linux.netlink import RTMSG
 _RTM_GETROUTE = 26
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY = 1, 4, 5
 _RT_TABLE_MAIN = 254
+_IP_MTU, _IPV6_MTU = 14, 24
 _RTN_UNICAST, _RTN_LOCAL = 1, 2
 _FIB_MATCH = 0x2000  # RTM_F_FIB_MATCH: return the matching route itself, not the result of the lookup
 _ALL_IPV4_ROUTES = RTMSG.pack(socket.AF_INET, 0, 0, 0, 0, 0, 0, 0, 0)
@@ -51,6 +52,26 @@ def is_routed(address: bytes) -> bool:
         return any(network.prefixlen >= _MIN_PREFIX_LENGTH for _, network, _ in _query(body, frames.REQUEST))
     except OSError:
         return False  # no route at all
+
+
+def interface_to(address: str) -> str:
+    """Return the interface by which packets to an IPv4 address leave, or "" if there is none."""
+    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, 0, 0, 0, 0, 0) + frames.attribute(_RTA_DST, socket.inet_aton(address))
+    try:
+        return next((socket.if_indextoname(index) for _, _, index in _query(body, frames.REQUEST)), "")
+    except OSError:
+        return ""
+
+
+def mtu_to(address: str) -> int | None:
+    """Return the MTU of the route to an address, as lowered by any ICMP errors, or None if there is no route."""
+    is_ipv6 = ":" in address
+    try:
+        with socket.socket(socket.AF_INET6 if is_ipv6 else socket.AF_INET, socket.SOCK_DGRAM) as sock:
+            sock.connect((address, 9))  # sends nothing
+            return sock.getsockopt(*((socket.IPPROTO_IPV6, _IPV6_MTU) if is_ipv6 else (socket.IPPROTO_IP, _IP_MTU)))
+    except OSError:
+        return None
 
 
 def gateway() -> str:

@@ -18,48 +18,34 @@ from collections.abc import Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.linux import addresses
-from appswitch.linux import netlink_frames as frames
+from appswitch.linux import addresses, tunnel_rules
 
 #: Bytes that WireGuard adds to a packet over IPv6, which is more than over IPv4.
 OVERHEAD = 80
 USERSPACE = "wireguard-go"
 _PACKAGES = {"wg": "wireguard-tools", "ip": "iproute2", "nft": "nftables", USERSPACE: USERSPACE}
-_TIMEOUT = 10.0
+#: Seconds that a tool may take, and after which WireGuard counts as hung if it has not reported its counters.
+_TIMEOUT, _HANG_TIMEOUT = 10.0, 4.0
+#: The priority of the routing rule that keeps the tunnel's range out of the tables of VPNs, such as Tailscale's (5270).
+_RULE_PRIORITY = "100"
+_PATH_METRIC = "64000"  # of the routes that give single hosts a smaller MTU
 _FALLBACK_METRIC = "65000"  # of the `unreachable` route that applies while the device has none
-_SIOCGIFFLAGS, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8921, 0x1 | 0x40
-_NETLINK_NETFILTER, _NFT_GETTABLE, _NFTA_TABLE_NAME, _NFPROTO_IPV4 = 12, 10 << 8 | 1, 1, 2
-#: These rules keep the tunnel's range in the tunnel: Linux accepts packets for a local address on any interface, and
-#: other routes could lead elsewhere. A connect that began without the route has a wrong source, and must fail fast.
-_RULES = """
-table ip {name}
-delete table ip {name}
-table ip {name} {{
-    chain inbound {{
-        type filter hook prerouting priority -300;
-        iifname != {{ "{name}", "lo" }} ip saddr {network} drop
-        iifname != {{ "{name}", "lo" }} ip daddr {network} drop
-        iifname "{name}" ip daddr != {address} drop
-    }}
-    chain connects {{
-        type filter hook output priority 300;
-        ip daddr {network} ip saddr != {address} tcp flags syn reject with tcp reset
-    }}
-    chain outbound {{
-        type filter hook postrouting priority 300;
-        oifname != {{ "{name}", "lo" }} ip saddr {network} drop
-        oifname != {{ "{name}", "lo" }} ip daddr {network} drop
-    }}
-    chain transit {{
-        type filter hook forward priority -300;
-        oifname "{name}" drop
-    }}
-}}
-"""
+_SIOCGIFFLAGS, _SIOCGIFADDR, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8915, 0x8921, 0x1 | 0x40
 
 
 class TunnelError(Exception):
     """The tunnel cannot be configured. The message says what failed in one sentence."""
+
+
+class TunnelTimeout(TunnelError):
+    """A tool has not finished in time."""
+
+
+class PeerTraffic(NamedTuple):
+    """The bytes that have arrived from a peer, and the outer address that they last came from."""
+
+    received: int
+    source: str
 
 
 class WireGuardPeer(NamedTuple):
@@ -86,6 +72,10 @@ class WireGuardDevice:
 
     def __init__(self, name: str, network: str) -> None:
         self.name, self._network = name, ipaddress.IPv4Network(network)
+        self._routing_rule = ("priority", _RULE_PRIORITY, "to", network, "lookup", "main")
+        #: The nftables table as it was loaded, and the last generation of the ruleset in which it was unchanged.
+        self._loaded: list[bytes] = []
+        self._generation = -1
 
     @property
     def exists(self) -> bool:
@@ -94,31 +84,76 @@ class WireGuardDevice:
         except OSError:
             return False
 
-    def is_intact(self, address: str, mtu: int) -> bool:
-        """Return whether `start` would have nothing to repair. This starts no subprocess."""
+    def is_intact(self, address: str) -> bool:
+        """Return whether the device is up with its address, and its table is unchanged. This starts no subprocess."""
         try:
-            with socket.socket(type=socket.SOCK_DGRAM) as probe:
-                probe.connect((str(self._network[1]), 9))  # sends nothing
-                is_routed = probe.getsockname()[0] == address
             flags = _interface_ioctl(self.name, _SIOCGIFFLAGS, "H")
             is_up = flags & _UP_AND_RUNNING == _UP_AND_RUNNING  # not if wireguard-go died
-            return is_routed and is_up and mtu_of(self.name) == mtu and self._has_rules()
+            has_address = _interface_ioctl(self.name, _SIOCGIFADDR, "!4xI") == int(ipaddress.IPv4Address(address))
+            if (generation := tunnel_rules.generation()) != self._generation:
+                if not self._loaded or tunnel_rules.content(self.name) != self._loaded:
+                    return False
+                self._generation = generation
         except OSError:
             return False
+        return is_up and has_address
 
-    def start(self, address: str, mtu: int, secret: bytes, port: int) -> bool:
+    def is_routed(self, address: str) -> bool:
+        """Return whether the route to the tunnel's range has this host's tunnel `address` as its source."""
+        with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
+            probe.connect((str(self._network[1]), 9))  # sends nothing
+            return bool(probe.getsockname()[0] == address)
+        return False
+
+    def load_rules(self, script: str) -> None:
+        """Replace the nftables table, and remember the result, unless somebody else has changed a table meanwhile."""
+        self._loaded, self._generation = [], -1
+        try:
+            before = tunnel_rules.generation()
+            _run("nft", "-f", "-", text=script)
+            loaded = tunnel_rules.content(self.name)
+            if tunnel_rules.generation() == before + 1:
+                self._loaded = loaded
+        except OSError as error:
+            raise TunnelError(
+                f"cannot read the firewall's rules ({error.strerror}): this kernel needs nftables"
+            ) from None
+
+    def set_mtu(self, mtu: int) -> None:
+        """Set the device's MTU. If that changes it, drop the MTUs of single paths, which must not exceed it."""
+        with suppress(OSError):
+            if mtu_of(self.name) == mtu:
+                return
+        _run("ip", "link", "set", self.name, "mtu", str(mtu))
+        _run("ip", "route", "flush", "dev", self.name, "metric", _PATH_METRIC)
+
+    def set_path_mtu(self, address: str, peer: str, mtu: int | None) -> None:
+        """Limit the packets from the tunnel `address` to one peer. None removes the limit."""
+        route = (f"{peer}/32", "dev", self.name, "metric", _PATH_METRIC)
+        _run("ip", "route", *(("replace", *route, "src", address, "mtu", str(mtu)) if mtu else ("flush", *route)))
+
+    def route(self, address: str) -> None:
+        """Route the tunnel's range to the device, ahead of the routing tables of VPNs."""
+        _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+        _run("ip", "route", "replace", str(self._network), "dev", self.name, "src", address)
+        with suppress(TunnelError):  # it exists, or this kernel has only one routing table
+            _run("ip", "rule", "add", *self._routing_rule)
+
+    def start(self, address: str, mtu: int, secret: bytes, port: int, rules: str) -> bool:
         """Create or repair the device. Return whether WireGuard started afresh, without its peers and sessions."""
         check_tools()
         for other in addresses.assigned():
             if other.interface != self.name and ipaddress.ip_address(other.address) in self._network:
+                remedy = "renumber that network, or create a cluster with another --tunnel-range"
+                if other.interface.startswith("appswitch"):
+                    remedy = "only one switch of a host can be in a secure cluster with that range"
                 raise TunnelError(
-                    f"the tunnel needs {self._network}, but {other.interface} has {other.address}: only one switch "
-                    "of a host can be in a secure cluster"
+                    f"the tunnel needs {self._network}, but {other.interface} has {other.address}: {remedy}"
                 )
         _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
-        _run("nft", "-f", "-", text=_RULES.format(name=self.name, network=self._network, address=address))
+        self.load_rules(rules)
         is_new = self._create() or _run("wg", "show", self.name, "private-key").strip() == "(none)"
-        _run("ip", "link", "set", self.name, "mtu", str(mtu))
+        self.set_mtu(mtu)
         try:
             self._configure(f"[Interface]\nPrivateKey={_encode_key(secret)}\nListenPort={port}\n")
             _run("ip", "link", "set", self.name, "up")
@@ -129,7 +164,7 @@ class WireGuardDevice:
             if stale.interface == self.name and stale.address != address and ":" not in stale.address:
                 _run("ip", "address", "delete", f"{stale.address}/{stale.prefix}", "dev", self.name)
         _run("ip", "address", "replace", f"{address}/{self._network.prefixlen}", "dev", self.name)
-        _run("ip", "route", "replace", str(self._network), "dev", self.name, "src", address)
+        self.route(address)
         return is_new
 
     def _create(self) -> bool:
@@ -153,6 +188,14 @@ class WireGuardDevice:
         lines = _run("wg", "show", self.name, "latest-handshakes").splitlines()
         return {base64.b64decode(key): int(time) for key, time in map(str.split, lines)}
 
+    def traffic(self) -> dict[bytes, PeerTraffic]:
+        """Return what has arrived from each peer, by public key. Raises TunnelTimeout if wireguard-go hangs."""
+        _, *peers = map(str.split, _run("wg", "show", self.name, "dump", timeout=_HANG_TIMEOUT).splitlines() or [""])
+        return {
+            base64.b64decode(key): PeerTraffic(int(received), endpoint.rpartition(":")[0].strip("[]"))
+            for key, _, endpoint, _, _, received, *_ in peers
+        }
+
     def add_peers(self, peers: Iterable[WireGuardPeer]) -> None:
         """Add these peers, or update those that exist."""
         text = ""
@@ -172,13 +215,15 @@ class WireGuardDevice:
         """Delete the device with its route and rules. wireguard-go exits when its device is gone."""
         has_rules = False
         with suppress(OSError):
-            has_rules = self._has_rules()
+            has_rules = bool(tunnel_rules.content(self.name))
         if not (self.exists or has_rules):
             return
         if self.exists:
             _run("ip", "link", "delete", self.name)
         with suppress(TunnelError):  # the route may already have been deleted
             _run("ip", "route", "delete", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
+        with suppress(TunnelError):
+            _run("ip", "rule", "delete", *self._routing_rule)
         if has_rules:
             _run("nft", "delete", "table", "ip", self.name)
         with suppress(OSError):
@@ -186,12 +231,6 @@ class WireGuardDevice:
 
     def _configure(self, text: str) -> None:
         _run("wg", "addconf", self.name, "/proc/self/fd/0", text=text)
-
-    def _has_rules(self) -> bool:
-        request = bytes([_NFPROTO_IPV4, 0, 0, 0]) + frames.attribute(_NFTA_TABLE_NAME, self.name.encode() + b"\0")
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as netlink:
-            netlink.send(frames.pack(_NFT_GETTABLE, frames.REQUEST, request, 1))
-            return all(kind != frames.ERROR for kind, _, _ in frames.messages(netlink.recv(1 << 16)))
 
 
 #: A running switch of 0.3.0 imports this name when it stops, possibly after this version was installed.
@@ -213,7 +252,16 @@ def _find_tool(tool: str) -> str | None:
     return shutil.which(tool, path=f"{os.environ.get('PATH', '')}:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
 
 
-def _run(tool: str, *arguments: str, text: str = "") -> str:
+def _reason(output: str) -> str:
+    """Return the line of a tool's output that says what failed. nft follows it with the rule, and a line of marks."""
+    lines = [line.strip() for line in output.splitlines()] or [""]
+    for line, following in zip(lines, [*lines[1:], ""], strict=True):
+        if message := line.partition("Error: ")[2]:
+            return f"{message}, in `{following}`" if following else message
+    return lines[-1]
+
+
+def _run(tool: str, *arguments: str, text: str = "", timeout: float = _TIMEOUT) -> str:
     """Run a tool with `text` as its input, and return its output. Raises TunnelError."""
     command = " ".join([tool, *arguments[:3]])
     if (path := _find_tool(tool)) is None:
@@ -221,12 +269,14 @@ def _run(tool: str, *arguments: str, text: str = "") -> str:
     environment = {key: value for key, value in os.environ.items() if key != "LOG_LEVEL" and key[:3] != "WG_"}
     try:
         completed = subprocess.run(
-            [path, *arguments], input=text, capture_output=True, text=True, timeout=_TIMEOUT, env=environment, cwd="/",
+            [path, *arguments], input=text, capture_output=True, text=True, timeout=timeout, env=environment, cwd="/",
             start_new_session=True, check=False,
         )  # fmt: skip
-    except (OSError, subprocess.TimeoutExpired) as error:
+    except subprocess.TimeoutExpired:
+        raise TunnelTimeout(f"`{command}` has not finished within {timeout:.0f} s") from None
+    except OSError as error:
         raise TunnelError(f"cannot run `{command}` ({error})") from None
     if completed.returncode:
-        reason = (completed.stderr.strip() or completed.stdout.strip()).rpartition("\n")[2]
+        reason = _reason(completed.stderr.strip() or completed.stdout.strip())
         raise TunnelError(f"`{command}` has failed ({reason or f'exit code {completed.returncode}'})")
     return completed.stdout

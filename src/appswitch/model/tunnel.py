@@ -18,7 +18,7 @@ from appswitch.model.policy.party import Party
 NETWORK = "247.0.0.0/8"
 DEFAULT_NETWORK = IPv4Network(NETWORK)
 #: How messages to the user name the tunnel's devices.
-DEVICES = "the devices appswitch* (in iptables: appswitch+)"
+DEVICES = "the devices appswitch* (appswitch+ in iptables)"
 #: Which ports of a host the other members can reach through the tunnel: those of AppSwitch, or all.
 PORT_MODES = OWN_PORTS, ALL_PORTS = "own", "all"
 #: The limits of the tunnel's MTU.

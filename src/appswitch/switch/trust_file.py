@@ -11,6 +11,7 @@ import json
 import logging
 import os
 from base64 import b64decode, b64encode
+from contextlib import suppress
 from dataclasses import dataclass, field
 from typing import Any
 
@@ -127,8 +128,11 @@ def remove_tunnel(membership_path: str) -> None:
     if os.geteuid() == 0 and os.path.lexists(path_beside(membership_path)):
         from appswitch.linux import wireguard  # imported late, because most switches never need it
 
+        label = ""
+        with suppress(SwitchError):
+            label = state.label if (state := load(membership_path)) else ""
         try:
-            wireguard.WireGuardDevice(device_name(membership_path), tunnel.NETWORK).remove()
+            wireguard.WireGuardDevice(device_name(membership_path), str(tunnel.network_of(label))).remove()
         except wireguard.TunnelError as error:
             log.error("cannot remove the tunnel: %s", error)
 

@@ -86,8 +86,8 @@ def test_tokens(hosts):
 def test_a_host_learns_that_its_firewall_keeps_others_out(hosts):
     _, walled = lab = hosts(2)
     using.secure(lab)
-    walled.namespace.drop('iifname "appswitch*" tcp dport 9')
-    wait_until(lambda: walled.ask("status")["problems"], lambda: "a problem", PATIENCE)
+    walled.namespace.drop('iifname "appswitch*" tcp dport != 7942 tcp flags == syn', verdict="reject")
+    wait_until(lambda: "cannot reach" in str(walled.ask("status")["problems"]), lambda: "a problem", PATIENCE)
     assert "h1 cannot reach this host through the tunnel" in walled.control("doctor", status=1).stdout
 
 

@@ -17,7 +17,7 @@ from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_mes
 from appswitch.cli.output import Row
 from appswitch.control.errors import SwitchError
 from appswitch.dns import resolv_conf
-from appswitch.model.tunnel import DEVICES
+from appswitch.model import tunnel_health
 from appswitch.model.virtual_ip import DEFAULT_RANGE
 from appswitch.switch import address_range, membership
 from appswitch.switch.settings.spec import GOSSIP_PORT, ClusterSpec, SwitchSpec
@@ -106,13 +106,16 @@ def tunnel(facts: HostFacts) -> Iterator[Finding]:
     rows = [row for row in facts.members if row.get("tunnel") and row["state"] != "left" and not row["own"]]
     problems = facts.status.get("trust_problems", ()) if facts.status else _stored_problems(facts)
     yield from (from_message(PROBLEM, problem) for problem in problems)
-    for row in (row for row in rows if row["tunnel"]["state"] == "down"):
-        yield Finding(
-            PROBLEM,
-            f"the tunnel to {row['name']} ({row['tunnel']['endpoint']}) is down",
-            f"check that its switch is up; in its firewall, open TCP and UDP port {row['tunnel']['port']}, and all "
-            f"input on {DEVICES}",
-        )
+    own_mtu = next((row["tunnel"].get("mtu") for row in facts.members if row["own"] and row.get("tunnel")), None)
+    for row in rows:
+        state = row["tunnel"]
+        host = f"{row['name']} ({state['endpoint']})"
+        if state.get("fault") in tunnel_health.FAULTS:
+            yield from_message(PROBLEM, tunnel_health.describe(state["fault"], host, state["port"], state["address"]))
+        elif state["state"] == "down":  # a switch of 0.3.0 does not know why
+            yield Finding(PROBLEM, f"the tunnel to {host} is down", "run `appswitch up --upgrade` to learn why")
+        elif own_mtu and (state["mtu"] or own_mtu) < own_mtu:
+            yield Finding(OK, f"the path to {host} carries only small packets, so its tunnel's MTU is {state['mtu']}")
     if up := [row["name"] for row in rows if row["tunnel"]["state"] == "up"]:
         more = f" and {len(up) - 8} more" if len(up) > 8 else ""
         yield Finding(OK, f"the tunnel is up to {', '.join(up[:8])}{more}")

@@ -66,9 +66,10 @@ def apply(values: Values, run_dir: RunDir, config: Config) -> int:
 def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[str]:
     """Make each change and yield its description. Whatever can be checked is checked before the first change."""
     switch, keep_settings = _read_settings(run_dir, config), values.flag("--keep-settings")
+    tunnel = {key: text for key, text in config.cluster.request().items() if key.startswith("tunnel_")}
     if not keep_settings:
         diff = _check(values, switch, config)
-        node = {key: text for key, text in config.cluster.request().items() if key != "token"}
+        node = {key: text for key, text in config.cluster.request().items() if key not in ("token", *tunnel)}
         if switch.cluster and node:
             # A switch that is already a member only checks that these match its own.
             client.request(run_dir, JoinCluster(cluster=node))
@@ -80,6 +81,9 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
             diff = _check(values, switch, config)
     if keep_settings:
         return
+    if switch.cluster and tunnel:  # only now, because the switch before an upgrade may not know these
+        client.request(run_dir, JoinCluster(cluster=tunnel))
+        yield "The tunnel's settings are in effect."
     if "metrics" in (*diff.different, *diff.unknown) and config.metrics:
         client.request(run_dir, ServeMetrics(address=config.metrics))
     if config.metrics:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.control.requests import GetFlowTotals, GetStatus, ListMembers, ListServices
-from appswitch.model import app_tags
+from appswitch.model import app_tags, tunnel_health
 from appswitch.model.policy.versions import number_of
 from appswitch.switch.api.routes import Ask
 from appswitch.table.counters import DESCRIPTIONS
@@ -126,8 +126,11 @@ def _cluster_metrics(cluster: Row, members: list[Row]) -> Iterator[Family]:
     samples = [Sample({"state": state}, counts[state]) for state in _MEMBER_STATES]
     yield Family("cluster_members", "gauge", "Hosts of the cluster, as this one sees them.", samples)
     tunnels = Counter(row["tunnel"]["state"] for row in members if row.get("tunnel"))
-    samples = [Sample({"state": state}, tunnels[state]) for state in ("up", "down", "unknown")]
+    samples = [Sample({"state": state}, tunnels[state]) for state in tunnel_health.STATES]
     yield Family("cluster_tunnels", "gauge", "Hosts of a secure cluster, by the state of their tunnel.", samples)
+    faults = Counter(row["tunnel"].get("fault") for row in members if row.get("tunnel") and row["state"] != "left")
+    samples = [Sample({"fault": fault}, faults[fault]) for fault in tunnel_health.FAULTS]
+    yield Family("cluster_tunnel_faults", "gauge", "Hosts of a secure cluster, by the fault of their tunnel.", samples)
     if cluster.get("key"):
         help_text = "Fraction of its encryption limit that the cluster's key has used."
         yield _gauge("key_wear_ratio", help_text, cluster["key"]["worn"])

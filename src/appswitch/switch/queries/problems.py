@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import time
 from collections import defaultdict
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 
-from appswitch.model import app_tags, states
+from appswitch.model import app_tags, states, tunnel_health
 from appswitch.model.address import unpack
 from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
@@ -25,7 +25,6 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     }
     alive = [name for name, state in host_states.items() if state == "alive"]
     silent = [name for name, state in host_states.items() if state in ("suspect", "failed")]
-    without_tunnel = [name for name in alive if (members[name].get("tunnel") or {}).get("state") == "down"]
     policy = exchange.head_of(table).current
     other_policy = [name for name in alive if exchange.head_of(table, name).current != policy]
     denied = [entry.identity.label for entry in view.entries if table.policy.owners() and owners.refusal(table, entry)]
@@ -37,7 +36,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
         *_summarize("names that the applications of two folders have", _contested_names(view, table), "ps"),
         *_summarize("hosts that do not answer", silent, "members"),
         *status["trust_problems"],
-        *_summarize("hosts whose tunnel is down", without_tunnel, "doctor"),
+        *_tunnel_faults({name: members[name] for name in (*alive, *silent)}),
         *_summarize("hosts with another policy", other_policy, "members"),
         *_summarize("services that are not up", not_up, "services"),
         *_summarize("programs that do not listen on their published ports", unused_ports, "ps"),
@@ -51,6 +50,17 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     if faults := status["counters"]["faults"]:
         messages.append(f"errors inside the switch: {faults}; see `appswitch logs --level error`")
     return messages
+
+
+def _tunnel_faults(members: dict[str, Row]) -> Iterator[str]:
+    """Yield one message for each fault that the tunnels to these members have."""
+    names: defaultdict[str, list[str]] = defaultdict(list)
+    for name, member in sorted(members.items()):
+        if fault := (member.get("tunnel") or {}).get("fault"):
+            names[fault].append(name)
+    for fault, affected in names.items():
+        first = members[affected[0]]["tunnel"]
+        yield tunnel_health.describe(fault, _list_names(affected), first["port"], first["address"])
 
 
 def _contested_names(view: View, table: Table) -> list[str]:
@@ -67,7 +77,11 @@ def _contested_names(view: View, table: Table) -> list[str]:
 
 def _summarize(description: str, names: Iterable[str], command: str) -> list[str]:
     """Return one message that lists the first few `names` and points to `command`, or none if there are no names."""
+    listed = _list_names(names)
+    return [f"{description}: {listed}; see `appswitch {command}`"] if listed else []
+
+
+def _list_names(names: Iterable[str]) -> str:
     unique = sorted(set(names))
     more = f" and {len(unique) - _MAX_NAMES_LISTED} more" if len(unique) > _MAX_NAMES_LISTED else ""
-    listed = ", ".join(unique[:_MAX_NAMES_LISTED])
-    return [f"{description}: {listed}{more}; see `appswitch {command}`"] if unique else []
+    return ", ".join(unique[:_MAX_NAMES_LISTED]) + more

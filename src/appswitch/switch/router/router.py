@@ -18,6 +18,7 @@ import random
 import signal
 import socket
 from collections.abc import Coroutine
+from dataclasses import replace
 from functools import partial
 from typing import Any, NoReturn
 
@@ -260,7 +261,7 @@ class Router:
         with contextlib.suppress(FileNotFoundError):
             os.unlink(poke_path)
         pokes.bind(poke_path)
-        loop.add_reader(pokes, self._replication.on_poke, pokes)
+        loop.add_reader(pokes, self._on_poke, pokes)
         members = self._members
         self._own_address.watch(
             lambda: members.addresses(members.others()) or list(self._settings.seeds), self._on_address_change
@@ -281,6 +282,11 @@ class Router:
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
         loop.call_later(_STALE_ROW_TIMEOUT, self._members.listing.drop_inherited)
         loop.call_later(_TIMINGS[self._settings.timings].forget_dead, members.forget_absent)
+
+    def _on_poke(self, pokes: socket.socket) -> None:
+        self._replication.on_poke(pokes)
+        if self._trust.member is not None:
+            self._trust.member.adjust_soon()  # the tunnel's firewall may have to admit a new listener
 
     def spawn(self, work: Coroutine[Any, Any, object]) -> None:
         """Run a coroutine in the background, and log its exception if it raises one."""
@@ -323,6 +329,8 @@ class Router:
                 self.spawn(self._answer_join(seeds, rejoin=rejoin))
             case messages.RingApplied(ring):
                 self._keys.on_confirmed(Ring.of(ring))
+            case messages.SetTunnelOptions(mtu, ports):
+                self._settings = replace(self._settings, tunnel_mtu=mtu, tunnel_ports=ports)
             case messages.KeyRequest():
                 self.spawn(self._keys.answer(message, self._trust))
             case messages.Release():
@@ -362,6 +370,10 @@ class Router:
     @property
     def here(self) -> membership.HostAddresses:
         return self._own_address.here
+
+    @property
+    def settings(self) -> Membership:
+        return self._settings
 
     @property
     def ring(self) -> Ring:

@@ -236,12 +236,18 @@ class Cluster:
                 "this switch does not have the token's key: if the cluster's key was rotated, run `appswitch "
                 "leave`, then join again"
             )
-        if replace(settings, seeds=()) != replace(self.membership, seeds=()):
-            flags = settings.differing_flags(self.membership)
+        adjusted = replace(self.membership, tunnel_mtu=settings.tunnel_mtu, tunnel_ports=settings.tunnel_ports)
+        if replace(settings, seeds=()) != replace(adjusted, seeds=()):
+            flags = settings.differing_flags(adjusted)
             raise SwitchError(
                 f"this switch is a member with other settings ({', '.join(flags)}): to change them, run "
                 "`appswitch down`, then `appswitch up` with the new ones"
             )
+        if adjusted != self.membership:
+            self._update(adjusted)
+            self._children.send(self._router, messages.SetTunnelOptions(adjusted.tunnel_mtu, adjusted.tunnel_ports))
+            if self._file.error:
+                raise SwitchError(f"this is in effect now, but a restart would undo it; {self._file.error}")
         if spec.token is not None:
             self.failure = None
             self._await_router(_ROUTER_TIMEOUT)

@@ -24,7 +24,7 @@ from appswitch.switch import audit_log
 from appswitch.switch.audit_log import AuditEntry
 from appswitch.switch.membership import Address
 from appswitch.switch.policy.exchange import HEAD
-from appswitch.switch.router.secure import mesh, tls
+from appswitch.switch.router.secure import monitor, tls
 from appswitch.switch.router.secure.member import SecureMember
 from appswitch.switch.router.secure.rotation import AuthorityRotation
 from appswitch.table import changes
@@ -225,7 +225,7 @@ class Commands:
 
         async def ask(host: CertifiedHost) -> tls.Message:
             try:
-                async with asyncio.timeout(mesh.PROBE_TIMEOUT + 3), self._member.transport.connect(host) as link:
+                async with asyncio.timeout(monitor.CHECK_TIMEOUT + 3), self._member.transport.connect(host) as link:
                     return await link.ask({"op": "check"})
             except tls.ERRORS:
                 return {"silent": True}
@@ -236,6 +236,8 @@ class Commands:
         for host, report in zip(hosts, reports, strict=True):
             if report.get("silent"):
                 obstacles.append(f"{host.name} does not answer")
+            elif (endpoint := self._ledger.endpoint(host.key)) and not endpoint.probe_port:
+                obstacles.append(f"{host.name} is too old to test its tunnels")
             elif isinstance(down := report.get("down"), list) and down:
                 obstacles.append(f"the tunnel from {host.name} to {format_names(down)} is down")
         moved = not any(report.get("clear") for report in reports)  # "clear": members contacted outside the tunnel

@@ -22,14 +22,16 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux.wireguard import TunnelError, WireGuardDevice
 from appswitch.model import tunnel
+from appswitch.model.tunnel_health import DOWN
 from appswitch.switch import audit_log, trust_file
-from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses
+from appswitch.switch.membership import MAX_SEEDS, Address, HostAddresses, Membership
 from appswitch.switch.policy.exchange import HEAD
 from appswitch.switch.router.secure import auditing, clones, connections, tls
 from appswitch.switch.router.secure.admission import Admission
 from appswitch.switch.router.secure.exchange import LedgerSync
 from appswitch.switch.router.secure.identity import HostCredentials, removal_message
-from appswitch.switch.router.secure.mesh import DOWN, UNKNOWN, UP, Mesh
+from appswitch.switch.router.secure.mesh import Mesh
+from appswitch.switch.router.secure.monitor import TunnelMonitor
 from appswitch.table import changes
 from appswitch.table.store import Table
 from appswitch.trust import issued_tokens
@@ -40,8 +42,10 @@ from appswitch.trust.signing import Untrusted
 
 log = logging.getLogger("appswitch.router")
 
-#: Seconds between checks of the WireGuard device. Each check also probes one peer.
+#: Seconds between checks of the WireGuard device. Each check also probes some tunnels.
 CHECK_INTERVAL = 1.0
+#: Seconds for which changes of the table are collected before the tunnel's firewall follows them.
+_ADJUST_DELAY = 0.02
 #: Seconds that a starting router waits for the other members' answers before it starts gossip.
 INTRODUCTION_TIMEOUT = 2.0
 #: Seconds between ledger comparisons with a random member: normally, and while a tunnel is down.
@@ -58,6 +62,9 @@ class RouterInterface(Protocol):
     @property
     def here(self) -> HostAddresses:
         """This host's address outside the tunnel."""
+
+    @property
+    def settings(self) -> Membership: ...
 
     @property
     def ring(self) -> Ring: ...
@@ -85,12 +92,14 @@ class SecureMember:
         self.identity, self.ledger = identity, identity.ledger
         self._gossip_port, self._table, self._router = gossip_port, table, router
         device = WireGuardDevice(trust_file.device_name(membership_path), str(self.ledger.authority.network))
-        self.mesh = Mesh(identity, device, tunnel.port_beside(gossip_port), lambda: router.here.bind)
+        self.mesh = Mesh(identity, device, lambda: router.settings, lambda: router.here.bind, table.records)
         self.transport = tls.TlsTransport(identity, self._serve)
+        self.tunnels = TunnelMonitor(identity, self.mesh, self.transport, lambda: router.ring.secret, router.live_names)
         self.exchange = LedgerSync(identity, self.transport, self.apply, lambda: router.ring, router.on_ring_received)
         report_clone = partial(self._set_problem, "clone")
         self.clones = clones.CloneWatch(identity, self.transport, lambda: router.here.address, report_clone)
         self._lock = asyncio.Lock()
+        self._adjusting: asyncio.TimerHandle | None = None
         self._membership_path, self._admission = membership_path, Admission(identity, membership_path, self.apply)
         #: Set when this host has tried once to sync with all members.
         self.introduced = asyncio.Event()
@@ -120,6 +129,7 @@ class SecureMember:
             ) from None
         try:
             await self.mesh.repair()
+            await self.tunnels.open()
             self._sign_endpoint(always=True)  # always, because the statement's number counts this host's starts
             if problem := await self.apply():
                 raise TunnelError(problem)
@@ -140,8 +150,7 @@ class SecureMember:
         if wait and self._reached:  # the members may know a later endpoint than the trust file
             await self.clones.refuse_start(self._router.here.bind)
         self._router.spawn(self.clones.watch())
-        for address, _ in self.seeds():
-            self._router.spawn(self.mesh.probe(address))
+        await self.tunnels.begin([address for address, _ in self.seeds()])
         self._router.spawn(self._maintain())
 
     def seeds(self) -> list[Address]:
@@ -177,18 +186,16 @@ class SecureMember:
         """Return the `tunnel` field of a row of `appswitch members`, or None for a host that is not a member."""
         if (host := self.ledger.members.get(name)) is None or not self.identity.is_member:
             return None
-        announced, state = self.ledger.endpoint(host.key), self.mesh.states.get(host.address, UNKNOWN)
-        if host.key == self.identity.host.key:
-            state = DOWN if "tunnel" in self.problems else UP
+        announced, measured = self.ledger.endpoint(host.key), self.tunnels.describe(host)
+        if host.key == self.identity.host.key and "tunnel" in self.problems:
+            measured["state"] = DOWN
         endpoint, port = (announced.address, announced.port) if announced else (None, None)
-        return {"state": state, "endpoint": endpoint, "port": port, "admin": bool(announced and announced.is_admin)}
-
-    def unreached(self) -> list[str]:
-        """Return the live members to which the tunnel is down."""
-        live = set(self._router.live_names())
-        return sorted(
-            host.name for host in self._peers if host.name in live and self.mesh.states.get(host.address) == DOWN
-        )
+        return measured | {
+            "address": host.address,
+            "endpoint": endpoint,
+            "port": port,
+            "admin": bool(announced and announced.is_admin),
+        }
 
     async def announce(self) -> None:
         """Notify all members if this host has moved, restarted its tunnel, or become an admin."""
@@ -199,7 +206,9 @@ class SecureMember:
     def _sign_endpoint(self, *, always: bool = False) -> bool:
         """Add this host's endpoint to the ledger if it has changed, or `always`. Return whether it was added."""
         identity, address = self.identity, self._router.here.address
-        current = HostEndpoint(address, self._gossip_port, self.mesh.session, identity.admin is not None)
+        current = HostEndpoint(
+            address, self._gossip_port, self.mesh.session, identity.admin is not None, self.tunnels.server.port
+        )
         if address:
             self.clones.before_announcing(current)
         if not address or (current == self.ledger.endpoint(identity.host.key) and not always):
@@ -280,8 +289,7 @@ class SecureMember:
 
     async def _update_peers(self) -> None:
         try:
-            for address in await self.mesh.update_peers():
-                self._router.spawn(self.mesh.probe(address))
+            self.tunnels.probe_now(await self.mesh.update_peers())
             self._set_problem("peers", None)
         except TunnelError as error:
             self._set_problem("peers", f"cannot configure the tunnel: {error}")
@@ -317,18 +325,30 @@ class SecureMember:
 
     async def _maintain(self) -> None:
         """Periodically repair the tunnel, retry failed steps, and probe the peers in turn."""
-        to_probe: list[CertifiedHost] = []
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             if not self.mesh.is_intact() or "tunnel" in self.problems:
                 await self._repair()
+            await self._adjust()
             await self.announce()
             await self.apply()
             if self._reset_rounds_left > 0:
                 await self._reset_connections()
-            to_probe = to_probe or self.identity.peers
-            if to_probe:
-                self._router.spawn(self.mesh.probe(to_probe.pop().address))
+            await self.tunnels.tick()
+
+    def adjust_soon(self) -> None:
+        if self._adjusting is None:
+            self._adjusting = asyncio.get_running_loop().call_later(
+                _ADJUST_DELAY, lambda: self._router.spawn(self._adjust())
+            )
+
+    async def _adjust(self) -> None:
+        """Make the tunnel follow the settings, the interface's MTU and the switch's ports."""
+        self._adjusting = None
+        try:
+            await self.mesh.adjust()
+        except TunnelError as error:
+            log.debug("cannot adjust the tunnel: %s", error)  # the next check repairs it, or reports why it cannot
 
     async def _repair(self) -> None:
         async with self._lock:
@@ -348,7 +368,7 @@ class SecureMember:
         while True:
             await asyncio.sleep(RETRY_INTERVAL)
             waited, peers = waited + RETRY_INTERVAL, self.identity.peers
-            down = [host for host in peers if self.mesh.states.get(host.address) == DOWN]
+            down = [host for host in peers if self.tunnels.health(host).is_failing]
             # A peer that is down may have moved, or may not know this host.
             if peers and (down or waited >= SYNC_INTERVAL):
                 waited = 0.0
@@ -370,6 +390,8 @@ class SecureMember:
             await self.exchange.serve(link, message)
         elif message.get("op") == "check" and self.ledger.is_member(self.ledger.authority.host(link.certificate).key):
             await link.send(await self.check())
+        elif message.get("op") == "tunnel" and self.ledger.is_member(self.ledger.authority.host(link.certificate).key):
+            await link.send(vars(await self.tunnels.observe_end(self.ledger.authority.host(link.certificate))))
         else:
             raise Untrusted("the request is refused")
 
@@ -377,7 +399,7 @@ class SecureMember:
         """Return the live members that the tunnel does not reach ("down"), and those contacted outside it ("clear")."""
         live = set(self._router.live_names())
         peers = [host for host in self.identity.peers if host.name in live]
-        results = await asyncio.gather(*(self.mesh.probe(host.address) for host in peers))
+        results = await asyncio.gather(*(self.tunnels.passes(host) for host in peers))
         contacted = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
         contacted |= {(host.name, relay.address[0]) for host in peers if (relay := self._table.relay(host.name))}
         members, network = self.ledger.members, self.ledger.authority.network

@@ -23,7 +23,7 @@ from appswitch.control import validation
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
 from appswitch.linux import wireguard
-from appswitch.model import tunnel
+from appswitch.model import tunnel, tunnel_health
 from appswitch.switch import identity_files, trust_file
 from appswitch.switch.membership import FOUNDER, Membership
 from appswitch.switch.router.secure import enrollment
@@ -35,7 +35,7 @@ from appswitch.switch.router.secure.rotation import AuthorityRotation
 from appswitch.switch.router.secure.upkeep import AdminUpkeep
 from appswitch.switch.trust_file import TrustState
 from appswitch.table.store import Table
-from appswitch.table.trust import AUTHORITY, PROBLEMS, UNREACHED
+from appswitch.table.trust import AUTHORITY, FAULTS, PROBLEMS, UNREACHED
 from appswitch.trust import ledger, signing
 from appswitch.trust.signing import Untrusted
 
@@ -197,15 +197,21 @@ class Trust:
     def publish(self) -> None:
         """Update this host's records: its problems, its unreachable members, and its offer during a conversion."""
         member, records = self.member, self._table.records
-        problems, unreached = [self._problem] if self._problem else [], []
+        problems = [self._problem] if self._problem else []
+        faults: dict[str, str] = {}
         offer = None
         if member:
-            problems, unreached = self._problems_of(member), member.unreached()[:_MAX_NAMES_LISTED]
+            problems, faults = (
+                self._problems_of(member),
+                dict(sorted(member.tunnels.faults().items())[:_MAX_NAMES_LISTED]),
+            )
             if member.identity.admin and member.ledger.stage < ledger.ENFORCED:
                 port = tunnel.port_beside(self._settings.gossip_port)
                 offer = [member.ledger.authority.pin, self._router.here.address, port]
+        unreached = [name for name, fault in faults.items() if fault != tunnel_health.TCP_PORT]
+        values = {PROBLEMS: problems or None, AUTHORITY: offer, FAULTS: faults or None, UNREACHED: unreached or None}
         with suppress(OSError):  # the next call retries
-            for kind, value in ((PROBLEMS, problems or None), (AUTHORITY, offer), (UNREACHED, unreached or None)):
+            for kind, value in values.items():
                 if records.get(kind, "") != value:
                     records.put(kind, "", value)
 
@@ -223,13 +229,12 @@ class Trust:
                 f"{rivals[0]} has run `trust init` too, and has another authority: keep one of the two, and on the "
                 "hosts of the other run `appswitch leave --force`, then join again"
             )
-        records = self._table.records.of_kind(UNREACHED)
-        if callers := [host for host, _, names in records if host and isinstance(names, list) and name in names]:
-            problems.append(
-                f"{', '.join(callers[:_MAX_NAMES_LISTED])} cannot reach this host through the tunnel: in its firewall, "
-                f"open TCP and UDP port {tunnel.port_beside(self._settings.gossip_port)}, and all input on "
-                f"{tunnel.DEVICES}"
-            )
+        reports = {
+            host: faults.get(name)
+            for host, _, faults in self._table.records.of_kind(FAULTS)
+            if host and isinstance(faults, dict)
+        }
+        problems += tunnel_health.describe_reports(reports, tunnel.port_beside(self._settings.gossip_port))
         return problems
 
     async def answer(self, message: Mapping[str, Any], names: list[str]) -> dict[str, Any]:
