@@ -1,11 +1,16 @@
 """No command destroys a host's identity by accident."""
 
+import asyncio
 import json
 import shutil
 import socket
 from pathlib import Path
 
+import pytest
+
 from appswitch.switch import trust_file
+from appswitch.switch.router.secure import tls
+from appswitch.trust.signing import Untrusted
 from support.hosts import PATIENCE
 from support.program import wait_until
 from system.secure import using
@@ -68,6 +73,13 @@ def test_a_clone_is_reported_and_leaves_without_the_original(hosts, udp_on):
     def state():
         return admin.cli("trust", "-o", "json")["hosts"][1]["state"]
 
+    async def report_a_clone():
+        transport = tls.TlsTransport(using.identity(admin), None)
+        async with transport.connect_at(original.address, TUNNEL_PORT) as link:
+            await link.ask({"op": "clone", "run": b"other"})
+
+    with pytest.raises(Untrusted, match="refused"):  # it takes the host's own key
+        admin.namespace.call(lambda: asyncio.run(report_a_clone()))
     copy_disk(original, clone)
     assert f"at {original.address}, already runs as h2" in refusal(clone, "up", *LEAN)
     await_problem(original, f"a clone of this host, at {clone.address}")
@@ -87,7 +99,10 @@ def test_a_clone_is_reported_and_leaves_without_the_original(hosts, udp_on):
 
     # A clone whose original is down is known by its machine.
     db.close()
+    membership = files(original)[0].read_bytes()
+    files(original)[0].unlink()  # only `leave` gives up a certificate
     original.cli("down")
+    files(original)[0].write_bytes(membership)
     clone.cli("down")
     copy_disk(original, clone)
     clone.up()

@@ -9,10 +9,10 @@ from support.hosts import PATIENCE
 from support.program import wait_until
 from support.released import Versions, use
 from system.secure import using
-from system.secure.using import LEAN, MARKER, await_reached, client, found, join, refusal, server
+from system.secure.using import LEAN, MARKER, await_reached, client, found, has_marker, join, refusal, server
 
 ADDRESS, SECOND = "10.1.0.2", "10.1.0.3"
-#: A DNS server that does not exist, on the bridge. Any query for it shows in the capture.
+#: A DNS server across the bridge, so that any query for it shows in the capture.
 RESOLVER = ("--resolver", "10.77.0.1")
 _SEND = f"""
 def send(sock):
@@ -62,7 +62,9 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
         wait_until(lambda: hooked("reaches('db')") == "EHOSTUNREACH", member.describe)  # its routes follow the table
         assert plain("send(conversation)") == "EHOSTUNREACH"
         check_refused(plain, hooked)
-        assert not using.in_the_clear(packets())
+        seen = packets()
+        assert not using.in_the_clear(seen)
+        assert not has_marker(seen)
     for target in ("db", f"{ADDRESS}:80"):
         assert "for the host h2" in member.control("resolve", target, status=1).stdout
     assert f"db {ADDRESS} h2 left refuses clients" in " ".join(member.cli("reservations").split())
@@ -130,7 +132,7 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
     lab.await_members()
     wait_until(lambda: "too old to reserve" in admin.control("reservations").stderr, admin.describe)
 
-    # The upgraded gateway protects even the old host's programs.
+    # The upgraded gateway protects even an old host's programs.
     caller = client(udp_on, member)
     gone = server(udp_on, member, "gone", ip=SECOND)
     admin.wait_service("gone", 80, count=2)
@@ -163,5 +165,6 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
         for versions in (before, Versions(appswitch_command, public)):
             use(host, versions.released)
             assert "does not hold a cluster's key" in refusal(host, "up", *LEAN)
-        assert files and files == {path: path.read_bytes() for path in files}
+        assert len(files) >= 2
+        assert files == {path: path.read_bytes() for path in files}
         use(host, appswitch_command)

@@ -58,9 +58,8 @@ def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
 
         def on_names(_, by_row):
             reservations = set().union(*by_row.values())
-            seen.extend(
-                (each.name, table.vip_of(each.name), table.sandboxes.with_alias(each.name)) for each in reservations
-            )
+            for _, name, _ in reservations:
+                seen.append((name, table.vip_of(name), table.sandboxes.with_alias(name)))
             table.reservations.write(dict.fromkeys(reservations, False))
 
         mirror = Mirror(table, "h1", 1, lambda: None, lambda ring: None)

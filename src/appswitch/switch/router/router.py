@@ -52,7 +52,7 @@ from appswitch.switch.router.supervisor_channel import SupervisorChannel
 from appswitch.table import poke
 from appswitch.table.counters import Counters
 from appswitch.table.store import Table
-from appswitch.table.trust import CLONED, DEPARTURE, RETURNED
+from appswitch.table.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 from appswitch.text.number import whole
 from appswitch.trust.ledger import ENCRYPTING
 from appswitch.trust.row_signatures import RowSignatures
@@ -132,13 +132,14 @@ class Router:
         log.info("leaving the cluster")
         self._replication.announce()  # tell the others whether programs keep running on standby
         member = self._trust.member
-        if self._joiner.tunnel is not None and os.path.lexists(self._options.membership_path):
-            await self._reservations.update(self._joiner.tunnel)  # save the latest
+        is_for_good = self._table.records.get(DEPARTURE, "") == REQUESTED
+        if member is not None and self._reservations.is_active and not is_for_good:
+            await self._reservations.update(member)  # save the latest
         leaving = [self._serf.leave(_LEAVE_TIMEOUT)] if self._serf else []
         if member is None or not member.clones.has_seen_running:  # otherwise the other machine stays under this name
             leaving.append(self._members.node.leave(_LEAVE_TIMEOUT))
         await asyncio.gather(*leaving)
-        if member is not None and not os.path.lexists(self._options.membership_path):  # it has left for good
+        if member is not None and is_for_good and not os.path.lexists(self._options.membership_path):
             await self._give_up_certificate(member)
 
     async def _give_up_certificate(self, member: SecureMember) -> None:
@@ -275,8 +276,8 @@ class Router:
             self._gate.seeds_tried()
         self.spawn(self._keys.keep_rotating(self._joiner.is_isolated))
         self.spawn(self._trust.watch())
-        if self._joiner.tunnel is not None:
-            self.spawn(self._reservations.run(self._joiner.tunnel))
+        if self._trust.member is not None and self._reservations.is_active:
+            self.spawn(self._reservations.run(self._trust.member))
         if self._serf is not None:
             self.spawn(self._serf.keep_joined(self._serf_addresses))
         loop.call_later(_STALE_ROW_TIMEOUT, self._replication.drop_stale_rows)
@@ -350,7 +351,7 @@ class Router:
     async def _answer_release(self, message: messages.Release) -> None:
         reply: dict[str, Any] = {"ok": False, "error": "the router has failed: see `appswitch logs`"}
         try:
-            reply = {"ok": True, "result": await self._reservations.release(self._joiner.tunnel, message)}
+            reply = {"ok": True, "result": await self._reservations.release(self._trust.member, message)}
         except SwitchError as error:
             reply["error"] = str(error)
         finally:

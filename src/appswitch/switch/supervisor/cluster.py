@@ -37,7 +37,7 @@ from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table.store import Table
-from appswitch.table.trust import CLONED, DEPARTURE, RETURNED
+from appswitch.table.trust import CLONED, DEPARTURE, REQUESTED, RETURNED
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -257,6 +257,8 @@ class Cluster:
         """Start leaving the cluster. `failure` is reported once this host has left."""
         self._file.cancel_retry()
         self.failure, self._leave_advice = failure, advice
+        with suppress(OSError), closing(Table(self._run_dir.table)) as table:  # if it is full, the advice applies
+            table.records.put(DEPARTURE, "", REQUESTED)
         self._leaving = True
         self._await_router(_ROUTER_TIMEOUT if self._router.alive else 0.0)
         self._children.dismiss(self._router)  # it leaves the cluster before it exits

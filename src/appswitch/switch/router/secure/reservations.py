@@ -53,11 +53,12 @@ class Reservations:
         self._saved = SavedReservations({}, [])
         self._published: object = None
         self._changed, self._lock = asyncio.Event(), asyncio.Lock()
-        self._is_restored = False
+        #: Whether `restore` was called, as it is in a secure cluster.
+        self.is_active = False
 
     def restore(self, *, starting: bool) -> None:
         """Put the saved reservations into effect, and follow the mirror from now on. Raises SwitchError."""
-        if self._is_restored:
+        if self.is_active:
             return
         self._in_table, saved = self._table.reservations.all(), None
         try:
@@ -76,7 +77,7 @@ class Reservations:
             self._write_table({each: True for each in self._reserved if each not in self._in_table})
         except OSError as error:
             raise SwitchError(_table_problem(error)) from None
-        self._mirror.on_names, self._is_restored = self._on_names, True
+        self._mirror.on_names, self.is_active = self._on_names, True
 
     def _on_names(self, host: str, by_row: Mapping[bytes, set[Reservation]]) -> None:
         """Note what these rows of a host are about to have. Raises OSError, so that they wait, if the table is full."""
@@ -188,7 +189,7 @@ class Reservations:
 
     async def release(self, member: SecureMember | None, request: messages.Release) -> dict[str, Any]:
         """Release the held reservations that the request selects. Raises SwitchError."""
-        if member is None:
+        if member is None or not self.is_active:
             raise SwitchError("this cluster is not secure, so it has no reservations: see `appswitch trust`")
         claimed, host = self._all_claimed(), request.host.lower()
         held = [each for each in self._reserved if each not in claimed and host in ("", each.host.lower())]
