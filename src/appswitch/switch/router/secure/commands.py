@@ -90,7 +90,10 @@ class Commands:
     def _require_no_rotation(self) -> None:
         """Refuse a decision that the next authority, which another admin is preparing, would not include."""
         if (admin := self._ledger.rotating_admin()) and admin.key != self._identity.host.key:
-            raise SwitchError(f"{admin.name} is replacing the cluster's authority: afterwards, run this there")
+            raise SwitchError(
+                f"{admin.name} is replacing the cluster's authority: afterwards, run this there; "
+                "if that host is lost, remove it"
+            )
 
     def _create_token(self, request: ManageTrust, user: str, own_address: Address) -> str:
         self._identity.require_admin("create tokens")

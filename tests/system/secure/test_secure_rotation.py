@@ -1,0 +1,141 @@
+"""`trust rotate`, and the upgrade from version 0.3.0 that comes before it."""
+
+import asyncio
+import json
+import os
+import signal
+from contextlib import closing
+from pathlib import Path
+
+import pytest
+
+from appswitch.control.requests import ManageTrust
+from appswitch.switch import trust_file
+from appswitch.switch.policy import exchange
+from appswitch.switch.router.secure import tls
+from appswitch.switch.router.secure.identity import HostCredentials, new_keys
+from appswitch.table.store import Table
+from appswitch.trust import signing, statements, succession
+from appswitch.trust.certificates import Authority, CertificateRequest
+from support.hosts import PATIENCE
+from support.policies import apply
+from support.program import wait_until
+from support.released import Versions, use
+from system.secure import using
+from system.secure.using import await_reached, client, join, refusal, server
+
+
+def states(host):
+    return {row["name"]: row["state"] for row in host.ask("trust-status")["hosts"]}
+
+
+def authority(host):
+    return host.ask("trust-status")["authority"]
+
+
+def trust_path(host):
+    return Path(trust_file.path_beside(using.memory(host)))
+
+
+def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
+    admin, two, gone, away = lab = hosts(4)
+    using.found(admin, "--tunnel-range", "246.1.0.0/16")
+    token = admin.token()
+    lab.at_once(lambda host: join(host, token), [two, gone, away])
+    lab.await_members()
+    apply(admin, "default = 'allow'\n")
+    server(udp_on, two, "web")
+    await_reached(caller := client(udp_on, admin), "web")
+    caller("held = call('web', 80)")
+    admin.cli("trust", "export", export := str(admin.base / "old.pem"))
+    gone.cli("trust", "import", export)
+    wait_until(lambda: admin.ask("trust-status")["hosts"][2]["admin"], admin.describe)
+    assert "trust rotate" in refusal(admin, "members", "remove", "h3", "--force", status=0)
+    stolen, old, unused, old_ring = using.identity(gone), authority(admin), admin.token(), using.ring(admin)
+    away.cli("down")
+
+    with admin._connect() as connection:  # the command is interrupted before any other host has followed
+        assert connection.request(ManageTrust(action="rotate"))["result"] is None
+    new = authority(admin)
+    os.kill(using.pid_of(admin, "router"), signal.SIGKILL)
+    wait_until(lambda: authority(two) == new != old, two.describe, PATIENCE)
+    wait_until(lambda: "repeat `appswitch trust rotate`" in str(admin.ask("status")["problems"]), admin.describe)
+    lab.await_members([admin, two])
+    assert "h4 was away, and must join again" in refusal(admin, "trust", "rotate", status=3)
+    assert authority(admin) == new
+    assert states(two) == {"h1": "enrolled", "h2": "enrolled", "h4": "away"}
+    assert caller("repeats(held)") is caller("reaches('web')") is True
+    assert not set(old_ring.secrets) & set(using.ring(two).secrets)
+    assert using.identity(two).ledger.authority.network == stolen.ledger.authority.network
+    admin.cli("tag", "web", "a=b", "--host", "h2")
+    assert "has replaced" in refusal(two, "trust", "import", export)
+
+    # With the old key, the removed admin certifies itself again, and announces an authority of its own.
+    keys = new_keys("any")
+    signer, book = signing.Signer(keys.secret), stolen.ledger
+    book.add(
+        book.certificate(
+            stolen.admin, CertificateRequest("back", signer.public, signing.tunnel_key(keys.tunnel_secret)), ""
+        )
+    )
+    keys.authority, keys.statements = book.authority.der, [*book.statements.values()]
+    returned, everybody = HostCredentials("cluster", keys), {host.key for host in book.members.values()}
+    rival = succession.next_ledger(
+        book, Authority.create(signer, admin.ask("status")["cluster"]["label"]), signer, signer.public, everybody
+    )
+    takeover = {"successions": [succession.announce(book, stolen.admin, rival, "", "").statement]}
+    takeover["statements"] = [*rival.statements.values(), statements.removal(stolen.admin, book.members["h1"].key)]
+
+    async def sync(pin):
+        async with tls.TlsTransport(returned, None).connect(book.members["h2"]) as link:
+            return await link.ask({"op": "sync", "authority": pin, **takeover})
+
+    assert gone.namespace.call(lambda: asyncio.run(sync(book.authority.pin)))["statements"] == []
+    for pin in (rival.authority.pin, using.identity(two).ledger.authority.pin):
+        with pytest.raises(signing.Untrusted, match="authority"):
+            gone.namespace.call(lambda pin=pin: asyncio.run(sync(pin)))
+    assert (authority(two), list(using.identity(two).ledger.members)) == (
+        new,
+        list(using.identity(admin).ledger.members),
+    )
+
+    assert "replaced while this host was away" in refusal(away, "up")
+    away.cli("leave")
+    assert "has replaced the token's authority" in refusal(away, "up", "--join", unused)
+    join(away, admin.token())
+    with closing(Table(f"{away.run_dir}/table", readonly=True)) as table:
+        assert exchange.head_of(table).current  # the policy has a signature of the new authority
+    recorded = [(row["action"], row["who"], row["source"]) for row in two.cli("audit", "-o", "json")]
+    assert {(action, "root", "h1") for action in ("policy-applied", "removed", "authority-replaced")} <= {*recorded}
+
+
+def test_a_cluster_of_0_3_0_upgrades_host_by_host(hosts, appswitch_command, public):
+    admin, two, three = lab = hosts(3)
+    for host in lab:
+        use(host, Versions(appswitch_command, public, "0.3.0").released)
+    using.found(admin)
+    token, revoked = admin.token(), admin.token()
+    admin.cli("token", "revoke", revoked)
+    join(two, token)
+    before = json.loads(trust_path(admin).read_text())
+    loaded = using.identity(admin)
+    assert (before["format"], len(loaded.ledger.statements)) == (1, len(before["statements"]))
+    assert (loaded.ledger.outdated(), [list(each[:-1]) for each in loaded.tokens]) == (["h1", "h2"], before["tokens"])
+
+    use(admin, appswitch_command)
+    assert "does not support --ephemeral" in refusal(admin, "token", "--ephemeral")
+    admin.up("--upgrade")
+    assert json.loads(trust_path(admin).read_text())["format"] == 1
+    admin.cli("token", "revoke", admin.token())  # a kind of statement that 0.3.0 must not be sent
+    assert json.loads(trust_path(admin).read_text())["format"] == 2
+    assert "is revoked" in refusal(three, "up", "--join", revoked)
+    join(three, token)
+    assert "too old (h2, h3)" in refusal(admin, "trust", "rotate")
+    admin.cli("members", "remove", "h3", "--keep-token")
+    assert "rejected" not in two.cli("logs")
+    use(two, appswitch_command)
+    two.up("--upgrade")
+    wait_until(lambda: not using.identity(admin).ledger.outdated(), admin.describe)
+    assert [row["state"] for row in admin.cli("token", "list", "-o", "json")] == ["valid", "revoked", "revoked"]
+    admin.cli("trust", "rotate")
+    assert authority(two) == authority(admin)
