@@ -19,6 +19,9 @@ class SavedReservations(NamedTuple):
 
     reserved: dict[Reservation, int]
     released: list[Reservation]
+    #: The hash of the authority's certificate, and the hosts that a change of it has left out without removing them.
+    pin: bytes = b""
+    left_out: frozenset[str] = frozenset()
 
 
 def path_beside(membership_path: str) -> str:
@@ -39,7 +42,8 @@ def load(path: str, label: str) -> SavedReservations | None:
         if document["label"] != label:
             return None
         reserved = {Reservation.of(row): int(epoch) for *row, epoch in document["reserved"]}
-        return SavedReservations(reserved, list(map(Reservation.of, document["released"])))
+        released, left_out = list(map(Reservation.of, document["released"])), frozenset(map(str, document["left_out"]))
+        return SavedReservations(reserved, released, bytes.fromhex(document["pin"]), left_out)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
@@ -55,5 +59,7 @@ def save(path: str, label: str, saved: SavedReservations) -> None:
         "label": label,
         "reserved": [[*reservation.row(), epoch] for reservation, epoch in saved.reserved.items()],
         "released": [reservation.row() for reservation in saved.released],
+        "pin": saved.pin.hex(),
+        "left_out": sorted(saved.left_out),
     }
     storage.write_atomically(path, json.dumps(document).encode())

@@ -113,8 +113,21 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
     assert "not an AppSwitch address" in member.cli("resolve", f"{ADDRESS}:80")
     assert "this host only" in member.cli("reservations", "release", "--host", "h2")
     assert (reserved(member), reserved(admin)) == (set(), {("cache", "h2", False)})
+
+    # A removal ends them, but a rotation that leaves their host out does not.
+    last = server(udp_on, member, "last")
+    admin.wait_service("last", 80, count=2)
     admin.cli("members", "remove", "h2")
     await_reserved(admin)
+    member.cli("down", "--force")
+    await_reserved(admin, ("last", "h4", False))
+    for actor in (last, plain):
+        actor.close()
+    admin.control("trust", "rotate", "--force")
+    assert [row["name"] for row in admin.cli("trust", "-o", "json")["hosts"] if row["state"] == "enrolled"] == ["h1"]
+    admin.cli("down")
+    admin.up()
+    assert "Released 1 reservation." in admin.cli("reservations", "release", "last")
 
 
 def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_command, public):

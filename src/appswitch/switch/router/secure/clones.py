@@ -73,6 +73,8 @@ class CloneWatch:
         announced, previous, self._own = self._announced, self._own, own
         if announced is None or previous is None or announced in (previous, own):
             return
+        if (announced.address, announced.session) == (own.address, own.session):  # an earlier one of this host
+            return
         self._suspect, now = announced, time.monotonic()
         self._foreign_at.append(now)
         if len(self._foreign_at) == _FOREIGN_STATEMENTS and now - self._foreign_at[0] < _LONG_REPORT:

@@ -48,6 +48,7 @@ class Reservations:
         self._released: list[Reservation] = []
         self._claimed: dict[tuple[str, bytes], set[Reservation]] = {}  # by host and key of the row
         self._notices: list[ReservationNotice] = []
+        self._pin, self._left_out = b"", frozenset[str]()  # see `SavedReservations`
         # What the table, the file and this host's records have.
         self._in_table: dict[Reservation, bool] = {}
         self._saved = SavedReservations({}, [])
@@ -68,7 +69,7 @@ class Reservations:
                 raise
         self._saved = saved or self._saved
         self._reserved = dict.fromkeys(self._in_table, 0) | self._saved.reserved
-        self._released = self._saved.released
+        _, self._released, self._pin, self._left_out = self._saved
         if saved is None:  # a version without reservations may have written rows
             for host in self._table.hosts():
                 for claims in self._table.claims_of_host(host).values():
@@ -147,7 +148,8 @@ class Reservations:
                 self._publish(member, {each: epoch for each, epoch in self._reserved.items() if wanted[each]})
             except OSError as error:
                 problem = _table_problem(error)
-            if (current := SavedReservations(dict(self._reserved), self._released)) != self._saved:
+            current = SavedReservations(dict(self._reserved), self._released, self._pin, self._left_out)
+            if current != self._saved:
                 try:
                     await asyncio.to_thread(reservation_file.save, self._path, self._label, current)
                     self._saved = current
@@ -160,10 +162,10 @@ class Reservations:
         return {reservation for reservations in self._claimed.values() for reservation in reservations}
 
     def _settle(self, member: SecureMember, claimed: set[Reservation]) -> None:
-        others = {host.name for host in member.identity.peers}
+        offered = {each: epoch for notice in self._notices for each, epoch in notice.reserved.items()}
+        others = self._find_hosts(member, {each.host for each in offered})
         self._released = [each for each in self._released if each not in claimed and each.host in others]
         released = {*self._released, *(each for notice in self._notices for each in notice.released)}
-        offered = {each: epoch for notice in self._notices for each, epoch in notice.reserved.items()}
         self._reserved = settle(offered | self._reserved, claimed, self._mirror.complete_epochs(), others, released)
         if dropped := excess(self._reserved):
             for reservation in dropped:
@@ -175,6 +177,17 @@ class Reservations:
             )
         elif len(self._reserved) < MAX_RESERVATIONS:
             member.set_problem(_LIMIT_PROBLEM, None)
+
+    def _find_hosts(self, member: SecureMember, offered: set[str]) -> set[str]:
+        """Return the hosts that may have reservations: the other members, and those that a rotation has left out.
+
+        `offered` are those for which an admin has reservations. The ledger has no trace of a host that was left out.
+        """
+        ledger, mentioned = member.ledger, {each.host for each in (*self._reserved, *self._released)}
+        candidates = mentioned if self._pin not in (b"", ledger.authority.pin) else mentioned & self._left_out
+        self._pin = ledger.authority.pin
+        self._left_out = frozenset((candidates | offered) - {host.name for host in ledger.certified()})
+        return {host.name for host in member.identity.peers} | self._left_out
 
     def _publish(self, member: SecureMember, held: dict[Reservation, int]) -> None:
         """Replace this host's notices. Only an admin has any."""
@@ -205,7 +218,7 @@ class Reservations:
             del self._reserved[reservation]
         if problem := await self.update(member):
             raise SwitchError(f"the release is not complete, and is retried, because this host {problem}")
-        log.warning("released %d reservations of %s", len(set(selected)), ", ".join({each.host for each in selected}))
+        log.warning("released reservations of %s: %s", request.host or "any host", ", ".join(request.targets) or "all")
         return {"count": len(set(selected)), "everywhere": member.identity.admin is not None}
 
 
