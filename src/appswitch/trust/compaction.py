@@ -8,6 +8,8 @@ with all other admins.
 
 from __future__ import annotations
 
+from collections.abc import Container
+
 from appswitch.trust import statements
 from appswitch.trust.certificates import CertifiedHost, issuer_id
 from appswitch.trust.ledger import MAX_REVOCATIONS, Ledger
@@ -30,12 +32,23 @@ def droppable(ledger: Ledger, own_key: bytes, *, has_all_admins: bool) -> list[C
     return [host for *_, host in sorted(former)[:-RETAINED]] if len(former) > MAX_FORMER else []
 
 
-def compact(ledger: Ledger, admin: Signer, own_key: bytes, now: float, *, has_all_admins: bool) -> list[bytes]:
-    """Return the statements that drop former hosts. There are none while a member is too old to understand them."""
+def compact(
+    ledger: Ledger, admin: Signer, own_key: bytes, now: float, *, has_all_admins: bool, tokens: Container[str] = ()
+) -> list[bytes]:
+    """Return the statements that drop former hosts. There are none while a member is too old to understand them.
+
+    A removal may have revoked a token. A revocation takes its place if the token is among this admin's unexpired
+    `tokens`, or may be another admin's.
+    """
     dropped = [] if ledger.outdated() else droppable(ledger, own_key, has_all_admins=has_all_admins)
     burned = ledger.burned_tokens() - ledger.revoked_tokens() - {""}
-    tokens = [*dict.fromkeys(host.token for host in dropped if host.token in burned)][-MAX_REVOCATIONS:]
-    result = [statements.revocation(admin, token, now) for token in tokens]
+    has_other_admins = any(ledger.is_admin(host.key) for host in ledger.members.values() if host.key != own_key)
+    needed = (
+        host.token
+        for host in dropped
+        if host.token in burned and (host.token in tokens or (has_other_admins and host.issuer != issuer_id(own_key)))
+    )
+    result = [statements.revocation(admin, token, now) for token in [*dict.fromkeys(needed)][-MAX_REVOCATIONS:]]
     remaining = set(ledger.certified()) - set(dropped)
     for issuer in sorted({host.issuer for host in dropped}):
         floors = [checkpoint.floor for checkpoint in ledger.checkpoints if checkpoint.issuer == issuer]

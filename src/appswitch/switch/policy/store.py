@@ -242,7 +242,7 @@ class Store:
             entry = audit_log.AuditEntry(
                 audit_log.POLICY_APPLIED, version.title, version.user, version.host, version.note
             )
-            audit_log.record(self.membership_path, [entry], quiet=True)
+            audit_log.record(self.membership_path, [entry])
 
     @contextmanager
     def _locked(self) -> Iterator[None]:

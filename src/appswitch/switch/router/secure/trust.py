@@ -252,7 +252,9 @@ class Trust:
             own_address = self._router.here.address, self._settings.gossip_port
             unenrolled = [name for name in names if name not in self.member.ledger.members]
             user = await asyncio.to_thread(describe_caller, message.get("caller"))
-            return {"ok": True, "result": await self._commands.answer(request, user, own_address, unenrolled)}
+            result = await self._commands.answer(request, user, own_address, unenrolled)
+            self.publish()
+            return {"ok": True, "result": result}
         except (SwitchError, Untrusted) as error:
             return {"ok": False, "error": str(error)}
 
