@@ -105,6 +105,7 @@ def test_what_a_checkpoint_must_not_forget(monkeypatch):
         world.certify(book, name, name, issuer=issuer_id(own))
         book.add(statements.removal(world.admin, world.key(name), HostRemoval(name == "keeping", time)))
     world.sync("a", "b")
+    assert not compaction.droppable(other, world.key("b"), has_all_admins=True)  # "a" may have issued more
     book.add(book.endpoint_statement(world.signers["c"], PLACE._replace(level=1)))
     assert not compaction.compact(book, world.admin, own, 0, has_all_admins=True)
     book.add(book.endpoint_statement(world.signers["c"], PLACE))
@@ -112,6 +113,11 @@ def test_what_a_checkpoint_must_not_forget(monkeypatch):
     assert book.revoked_tokens() == {"burning"}
     world.sync("a", "b")
     assert sorted(other.members) == ["a", "b", "c"]  # the second certificate of "twice" is still removed
+    for name in ("old1", "old2"):  # any admin of version 0.3.0 may have issued more of these
+        world.certify(other, name)
+        other.add(statements.removal(world.admin, world.key(name)))
+    assert not compaction.droppable(other, world.key("c"), has_all_admins=False)
+    assert compaction.droppable(other, world.key("c"), has_all_admins=True)
     member = world.signers["c"]
     forged = [
         statements.checkpoint_statement(member, Checkpoint(b"", 99, frozenset())),

@@ -12,7 +12,7 @@ import time
 from appswitch.switch.router.secure import exchange, tls
 from appswitch.switch.router.secure.member import RouterInterface, SecureMember
 from appswitch.text.names import format_names
-from appswitch.trust import compaction, issued_tokens, statements
+from appswitch.trust import compaction, statements
 from appswitch.trust.absence import AbsenceJudge
 from appswitch.trust.certificates import CertifiedHost
 from appswitch.trust.ledger import ENFORCED
@@ -121,7 +121,6 @@ class AdminUpkeep:
             new := compaction.compact(ledger, admin, key, now, has_all_admins=has_all_admins, tokens=tokens)
         ):
             log.info("dropping former hosts from the list of members")
-            self._identity.tokens = issued_tokens.reconciled(self._identity.tokens, ledger)
             await self._publish(new)
 
     async def _publish(self, new: list[bytes]) -> None:
