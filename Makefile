@@ -226,10 +226,10 @@ differential: dev
 
 # A thousand kills and restarts; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1".
 soak: dev
-	@tools/debian-packages.sh iproute2 iptables >/dev/null
+	@tools/debian-packages.sh iproute2 iptables nftables wireguard-go wireguard-tools >/dev/null
 	$(VENV_PYTHON) -m pytest -s tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 \
-	  tests/system/kernel/test_kernel_takeover.py --handovers 100 \
+	  tests/system/kernel/test_kernel_takeover.py --handovers 100 tests/system/secure/long_secure_tunnel.py \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 

@@ -22,7 +22,7 @@ groups:
       - alert: AppSwitchTunnelDown
         expr: appswitch_cluster_tunnels{state="down"} > 0
         for: 1m
-        labels: {severity: critical}
+        labels: {severity: warning}
         annotations:
           summary: "No data passes a tunnel of {{ $labels.instance }}. See `appswitch doctor`."
       - alert: AppSwitchTlsPortBlocked

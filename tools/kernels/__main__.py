@@ -27,7 +27,7 @@ python3 -m pytest tests/system/kernel/test_kernel_one_host.py
 python3 -m pytest tests/system/kernel/test_kernel_hosts.py::test_the_option_crosses_hosts
 modprobe wireguard
 python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
-python3 -m pytest tests/system/secure/test_secure_tunnel.py -k "not released"
+python3 -m pytest tests/system/secure/test_secure_tunnel.py tests/system/secure/long_secure_tunnel.py -k "not released"
 """
 _TIMEOUT = "2h"
 

@@ -97,7 +97,7 @@ ID in force there, or null), policy_error: {id, text} or null, policy_cut (the r
 ended, unjudged} or null, drained (by `drain --host`), standby (its switch is down, but programs wait for the next),
 groups_only (its version has no policies), gateway: [ingress, egress], tunnel: {state: up | down | unknown, fault:
 udp-port | tcp-port | firewall | mtu | route | remote-route | wireguard | remote-wireguard | host | null, mtu, address,
-endpoint, port, admin} or null}].
+endpoint, port, probe_port, admin} or null}].
 The list is empty outside a cluster. In a secure cluster, address is the one in the tunnel. Members of kind serf belong
 only to the Serf cluster of `up --serf`; their services and programs are null.""",
     takes_args=True,

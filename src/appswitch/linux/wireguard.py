@@ -9,6 +9,7 @@ from __future__ import annotations
 import base64
 import fcntl
 import ipaddress
+import json
 import os
 import shutil
 import socket
@@ -26,8 +27,8 @@ USERSPACE = "wireguard-go"
 _PACKAGES = {"wg": "wireguard-tools", "ip": "iproute2", "nft": "nftables", USERSPACE: USERSPACE}
 #: Seconds that a tool may take, and after which WireGuard counts as hung if it has not reported its counters.
 _TIMEOUT, _HANG_TIMEOUT = 10.0, 4.0
-#: The priority of the routing rule that keeps the tunnel's range out of the tables of VPNs, such as Tailscale's (5270).
-_RULE_PRIORITY = "100"
+#: The routing rule that keeps the tunnel's range out of the tables of VPNs: its usual priority, and its mark as ours.
+_RULE_PRIORITY, _RULE_PROTOCOL = 100, "247"
 _PATH_METRIC = "64000"  # of the routes that give single hosts a smaller MTU
 _FALLBACK_METRIC = "65000"  # of the `unreachable` route that applies while the device has none
 _SIOCGIFFLAGS, _SIOCGIFADDR, _SIOCGIFMTU, _UP_AND_RUNNING = 0x8913, 0x8915, 0x8921, 0x1 | 0x40
@@ -72,7 +73,7 @@ class WireGuardDevice:
 
     def __init__(self, name: str, network: str) -> None:
         self.name, self._network = name, ipaddress.IPv4Network(network)
-        self._routing_rule = ("priority", _RULE_PRIORITY, "to", network, "lookup", "main")
+        self._routing_rule = ("to", network, "lookup", "main", "protocol", _RULE_PROTOCOL)
         #: The nftables table as it was loaded, and the last generation of the ruleset in which it was unchanged.
         self._loaded: list[bytes] = []
         self._generation = -1
@@ -114,6 +115,10 @@ class WireGuardDevice:
             loaded = tunnel_rules.content(self.name)
             if tunnel_rules.generation() == before + 1:
                 self._loaded = loaded
+        except TunnelError as error:
+            if "socket wildcard" not in str(error):
+                raise
+            raise TunnelError(f"{error}: load the kernel module nft_socket, or use --tunnel-ports all") from None
         except OSError as error:
             raise TunnelError(
                 f"cannot read the firewall's rules ({error.strerror}): this kernel needs nftables"
@@ -137,7 +142,19 @@ class WireGuardDevice:
         _run("ip", "route", "replace", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
         _run("ip", "route", "replace", str(self._network), "dev", self.name, "src", address)
         with suppress(TunnelError):  # it exists, or this kernel has only one routing table
-            _run("ip", "rule", "add", *self._routing_rule)
+            _run("ip", "rule", "add", "priority", str(_RULE_PRIORITY), *self._routing_rule)
+        if not self.is_routed(address):  # a rule that is added without a priority comes before all others
+            with suppress(TunnelError, ValueError):
+                rules = json.loads(_run("ip", "-json", "rule"))
+                first = min(rule["priority"] for rule in rules if rule["priority"] and "dst" not in rule)
+                if 1 < first <= _RULE_PRIORITY:
+                    self._delete_routing_rules()
+                    _run("ip", "rule", "add", "priority", str(first - 1), *self._routing_rule)
+
+    def _delete_routing_rules(self) -> None:
+        with suppress(TunnelError):  # none is left
+            while True:
+                _run("ip", "rule", "delete", *self._routing_rule)
 
     def start(self, address: str, mtu: int, secret: bytes, port: int, rules: str) -> bool:
         """Create or repair the device. Return whether WireGuard started afresh, without its peers and sessions."""
@@ -222,8 +239,7 @@ class WireGuardDevice:
             _run("ip", "link", "delete", self.name)
         with suppress(TunnelError):  # the route may already have been deleted
             _run("ip", "route", "delete", "unreachable", str(self._network), "metric", _FALLBACK_METRIC)
-        with suppress(TunnelError):
-            _run("ip", "rule", "delete", *self._routing_rule)
+        self._delete_routing_rules()
         if has_rules:
             _run("nft", "delete", "table", "ip", self.name)
         with suppress(OSError):

@@ -43,8 +43,8 @@ def of_cluster(label: str) -> ipaddress.IPv4Network:
 
 
 def check_tunnel_range(label: str) -> None:
-    """Raise SwitchError if a new cluster's tunnel range overlaps its virtual IPs or a network of this host."""
-    network, remedy = tunnel.network_of(label), "choose another range with --tunnel-range"
+    """Raise SwitchError if a cluster's tunnel range overlaps its virtual IPs or a network of this host."""
+    network, remedy = tunnel.network_of(label), "create the cluster with another --tunnel-range"
     if network.overlaps(of_cluster(label)):
         raise SwitchError(f"the tunnel needs {network}, but names get addresses in {of_cluster(label)}: {remedy}")
     others = [route for route in host_networks() if not route.interface.startswith("appswitch")]

@@ -194,7 +194,7 @@ def resolve(
         raise SwitchError(
             f"this cluster's tunnel range is {actual}, and was fixed when it was created: leave --tunnel-range out"
         )
-    if is_new_member and token is None and (enrollment or spec.tunnel_range):
+    if is_new_member and (enrollment or spec.tunnel_range):
         address_range.check_tunnel_range(membership.label)
     if (enrollment or membership.secure) and membership.gossip_port == 65535:
         raise SwitchError("a secure cluster also uses the port after --gossip-port: choose one below 65535")

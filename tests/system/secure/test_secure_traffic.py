@@ -5,6 +5,7 @@ import signal
 import socket
 from contextlib import closing, suppress
 from functools import partial
+from ipaddress import IPv4Network
 
 import pytest
 
@@ -21,6 +22,9 @@ from system.gateway.edge import GATEWAY, OUTSIDE4, Edge, exposed
 from system.kernel.using import await_transport
 from system.secure import using
 from system.secure.using import LEAN, MARKER, await_reached, client, device, has_marker, in_the_clear, server
+
+#: It begins like the addresses outside the tunnel.
+RANGE = IPv4Network("10.200.0.0/16")
 
 
 @pytest.mark.parametrize("is_secure", [False, True], ids=["clear", "secure"])
@@ -75,7 +79,7 @@ def lab(appswitch_command):
     with closing(Hosts(3, appswitch_command)) as made:
         for host in made:  # there, a packet that misses the tunnel would leave in the clear
             host.namespace.ip(f"route add default via 10.77.0.{host.number % 3 + 1}")
-        using.secure(made, "--egress-gateway")
+        using.secure(made, "--egress-gateway", "--tunnel-range", str(RANGE))
         yield made
 
 
@@ -119,7 +123,7 @@ def test_nothing_leaks_while_things_are_killed_or_removed(lab, udp_on):
         for fault in (
             partial(using.kill_wireguard, one),
             partial(with_stopped_router, without_device, partial(nft, "flush", "ruleset")),
-            partial(with_stopped_router, partial(ip, f"route flush {tunnel.NETWORK}")),
+            partial(with_stopped_router, partial(ip, f"route flush {RANGE}")),
             partial(kill, "router", "relay", "worker-0"),
             partial(kill, "supervisor"),
             partial(one.up, "--upgrade"),
@@ -161,7 +165,7 @@ def test_a_source_address_identifies_the_calling_host(lab, udp_on):
     assert counted("header_forged") == [3]
 
     def send(sock, life_of, claimed, to=udp.real):
-        life = tunnel.host_bytes(using.identity(life_of).host.address) + bytes(5)
+        life = tunnel.host_bytes(using.identity(life_of).host.address, RANGE) + bytes(5)
         fields = udp.epoch, life, next(counter), udp.instance, vip, udp.vip, 4000, 80, (), b"?", party(claimed)
         sock.sendto(datagram.encode(datagram.Datagram(datagram.DATA, 0, *fields), ring), to)
 
@@ -200,7 +204,7 @@ def test_a_kernel_listener_is_closed_outside_the_tunnel(lab, kernel_on):
     rules = f"""table ip lab {{
         chain out {{ type nat hook output priority -100; ip daddr {using.identity(two).host.address} \
             tcp flags syn tcp option 253 exists dnat to {two.address}; }}
-        chain source {{ type nat hook postrouting priority 100; ip daddr {two.address} ip saddr {tunnel.NETWORK} \
+        chain source {{ type nat hook postrouting priority 100; ip daddr {two.address} ip saddr {RANGE} \
             snat to {one.address}; }}
     }}"""
     one.namespace.do(need("nft"), "-f", "-", text=rules)

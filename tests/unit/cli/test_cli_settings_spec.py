@@ -71,6 +71,9 @@ def test_a_join_request_has_only_the_given_cluster_settings():
     ("request_", "message"),
     [
         ({"gossip_port": "0"}, "--gossip-port takes a number from 1 to 65535, not '0'"),
+        ({"tunnel_mtu": "500"}, "--tunnel-mtu takes auto or a number from 576 to 65455, not '500'"),
+        ({"tunnel_ports": "none"}, "--tunnel-ports takes own or all, not 'none'"),
+        ({"tunnel_range": "10.0.0.0/30"}, "the tunnel cannot use 10.0.0.0/30: give a range from /8 to /24"),
         ({"timings": "slow"}, "--timings takes lan, wan or local, not 'slow'"),
         ({"name": "-x"}, "'-x' cannot be a host's name"),
         ({"token": ""}, "the token is empty"),

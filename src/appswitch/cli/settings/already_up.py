@@ -83,7 +83,7 @@ def _apply_changes(values: Values, run_dir: RunDir, config: Config) -> Iterator[
         return
     if switch.cluster and tunnel:  # only now, because the switch before an upgrade may not know these
         client.request(run_dir, JoinCluster(cluster=tunnel))
-        yield "The tunnel's settings are in effect."
+        yield f"The tunnel's settings are {'in effect' if switch.cluster.get('secure') else 'saved'}."
     if "metrics" in (*diff.different, *diff.unknown) and config.metrics:
         client.request(run_dir, ServeMetrics(address=config.metrics))
     if config.metrics:

@@ -2,6 +2,7 @@
 
 An *admin* host has the key of the certificate authority. The *ledger* is the set of signed statements that say who is a
 member, and at which address. `trust` obtains this host's certificate (`enrollment`, `identity`). `member` then serves
-TLS (`tls`), syncs the ledger (`exchange`) and configures WireGuard (`mesh`). `commands` and `status` answer the CLI.
+TLS (`tls`), syncs the ledger (`exchange`), configures WireGuard (`mesh`), and tests each tunnel (`monitor`, `probes`).
+`commands` and `status` answer the CLI.
 An admin also admits hosts (`admission`), removes absent ones (`upkeep`), and replaces the authority (`rotation`).
 """

@@ -243,6 +243,8 @@ class Commands:
                 obstacles.append(f"{host.name} is too old to test its tunnels")
             elif isinstance(down := report.get("down"), list) and down:
                 obstacles.append(f"the tunnel from {host.name} to {format_names(down)} is down")
+            elif isinstance(no_udp := report.get("no_udp"), list) and no_udp:
+                obstacles.append(f"a firewall blocks UDP inside the tunnel from {host.name} to {format_names(no_udp)}")
         moved = not any(report.get("clear") for report in reports)  # "clear": members contacted outside the tunnel
         return {"obstacles": obstacles[:_MAX_OBSTACLES], "moved": moved, "stage": ledger.STAGES[self._ledger.stage]}
 

@@ -194,6 +194,7 @@ class SecureMember:
             "address": host.address,
             "endpoint": endpoint,
             "port": port,
+            "probe_port": (announced and announced.probe_port) or None,
             "admin": bool(announced and announced.is_admin),
         }
 
@@ -324,7 +325,7 @@ class SecureMember:
             log.error("%s", problem)
 
     async def _maintain(self) -> None:
-        """Periodically repair the tunnel, retry failed steps, and probe the peers in turn."""
+        """Periodically repair the tunnel, retry failed steps, and probe the tunnels that are due."""
         while True:
             await asyncio.sleep(CHECK_INTERVAL)
             if not self.mesh.is_intact() or "tunnel" in self.problems:
@@ -337,6 +338,7 @@ class SecureMember:
             await self.tunnels.tick()
 
     def adjust_soon(self) -> None:
+        """Let the tunnel's firewall follow a change of the table, without waiting for the next check."""
         if self._adjusting is None:
             self._adjusting = asyncio.get_running_loop().call_later(
                 _ADJUST_DELAY, lambda: self._router.spawn(self._adjust())
@@ -396,10 +398,10 @@ class SecureMember:
             raise Untrusted("the request is refused")
 
     async def check(self) -> tls.Message:
-        """Return the live members that the tunnel does not reach ("down"), and those contacted outside it ("clear")."""
+        """Return the live members that the tunnel does not reach ("down", "no_udp"), or that it bypasses ("clear")."""
         live = set(self._router.live_names())
         peers = [host for host in self.identity.peers if host.name in live]
-        results = await asyncio.gather(*(self.tunnels.passes(host) for host in peers))
+        results = await asyncio.gather(*map(self.tunnels.check, peers))
         contacted = {(row.host, row.real[0]) for row in self._table.all_services() if row.remote}
         contacted |= {(host.name, relay.address[0]) for host in peers if (relay := self._table.relay(host.name))}
         members, network = self.ledger.members, self.ledger.authority.network
@@ -407,6 +409,7 @@ class SecureMember:
             name for name, address in contacted if name in members and not tunnel.is_tunnel_address(address, network)
         }
         return {
-            "down": [host.name for host, is_up in zip(peers, results, strict=True) if not is_up],
+            "down": [host.name for host, (by_tcp, _) in zip(peers, results, strict=True) if not by_tcp],
+            "no_udp": [host.name for host, (_, by_udp) in zip(peers, results, strict=True) if not by_udp],
             "clear": sorted(clear),
         }

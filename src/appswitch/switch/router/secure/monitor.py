@@ -17,6 +17,7 @@ from typing import Any
 from appswitch.linux import routes, tunnel_rules
 from appswitch.linux.wireguard import PeerTraffic, TunnelError, TunnelTimeout
 from appswitch.model import path_mtu, tunnel_health
+from appswitch.model.tunnel import MIN_MTU
 from appswitch.model.tunnel_health import DOWN, TCP_PORT, UP, ProbeOutcome, TunnelEnd, TunnelEvidence, TunnelHealth
 from appswitch.switch.router.secure import probes, tls
 from appswitch.switch.router.secure.identity import HostCredentials
@@ -26,7 +27,7 @@ from appswitch.trust.ledger import ENFORCED, HostEndpoint
 
 log = logging.getLogger("appswitch.router")
 
-#: The maximum duration of `TunnelMonitor.passes`, in seconds.
+#: The maximum duration of `TunnelMonitor.check`, in seconds.
 CHECK_TIMEOUT = 7.0
 #: Seconds for a connection to the TLS port, which allow for one lost SYN.
 _CONNECT_TIMEOUT = 2.2
@@ -122,12 +123,15 @@ class TunnelMonitor:
         self._running[host.address] = task = asyncio.create_task(self._probe(host))
         task.add_done_callback(on_done)
 
-    async def passes(self, host: CertifiedHost) -> bool:
-        """Return whether data passes the tunnel right now."""
+    async def check(self, host: CertifiedHost) -> tuple[bool, bool]:
+        """Return whether data passes the tunnel right now, by TCP and by UDP."""
+        by_tcp = by_udp = False
         with suppress(TimeoutError):
             async with asyncio.timeout(CHECK_TIMEOUT):
-                return await self._test(host) == ProbeOutcome.ANSWERED
-        return False
+                if by_tcp := await self._test(host) == ProbeOutcome.ANSWERED:
+                    port = endpoint.probe_port if (endpoint := self._endpoint(host)) else 0
+                    by_udp = not port or bool(await probes.measure(host.address, port, [MIN_MTU]))
+        return by_tcp, by_udp
 
     async def _probe(self, host: CertifiedHost) -> None:
         """Test the tunnel and then the TLS port. Repeat that once if either has newly failed."""

@@ -1,0 +1,77 @@
+"""A tunnel is up exactly when data passes, and says why it is not. `make soak` runs this file."""
+
+import os
+import signal
+import socket
+from contextlib import ExitStack
+from pathlib import Path
+
+from support.hosts import PATIENCE
+from support.program import wait_until
+from support.released import Versions, use
+from support.switch import pids_with_environment
+from system.secure import using
+from system.secure.tunnels import IN_KERNEL, await_tunnel, can_connect, inner, transfers, tunnel_to
+from system.secure.using import TUNNEL_PORT, client, refusal, server
+
+
+def test_the_faults_are_told_apart(hosts):
+    """Each pair of hosts has another fault. The kernel's WireGuard cannot hang, and its hosts have no process."""
+    one, two, three, four, dead, *hung = lab = hosts(5 if IN_KERNEL else 6)
+    using.secure(lab)
+    two.namespace.drop(f"ip saddr {one.address} udp dport {TUNNEL_PORT}", f"ip saddr {inner(three)}")
+    three.namespace.drop(f"ip saddr {one.address} tcp dport {TUNNEL_PORT}", f"ip saddr {four.address} udp length > 500")
+    one.namespace.ip(route := f"route add {inner(four)} via {two.address}")
+    dead.cut()
+    faults = [(one, two, "udp-port"), (two, one, "udp-port"), (one, three, "tcp-port"), (three, two, "firewall")]
+    faults += [(three, four, "mtu"), (one, four, "route"), (four, one, "remote-route"), (one, dead, "host")]
+    with ExitStack() as stopped:
+        for host in hung:
+            pids = pids_with_environment(f"APPSWITCH_RUN_DIR={host.run_dir}")
+            [daemon] = [pid for pid in pids if Path(f"/proc/{pid}/comm").read_text() == "wireguard-go\n"]
+            os.kill(daemon, signal.SIGSTOP)
+            stopped.callback(os.kill, daemon, signal.SIGCONT)
+            faults += [(host, one, "wireguard"), (one, host, "remote-wireguard")]
+        for host, other, fault in faults:
+            await_tunnel(host, other, fault=fault, state="up" if fault == "tcp-port" else "down")
+        assert tunnel_to(two, four)["state"] == "up"
+        for text in (str(one.ask("status")["problems"]), one.control("doctor", status=1).stdout, one.describe()):
+            for cause in ("UDP port 7943 is", "TCP port 7943 is", "foreign route on this", "not answer at all"):
+                assert cause in text
+    one.namespace.ip(route.replace("add", "delete"))
+    lab.heal()
+    dead.mend()
+    for host, other, _ in faults:
+        await_tunnel(host, other, state="up", fault=None)
+    await_tunnel(three, four, mtu=1420)
+    assert "the tunnel to h2 is up again" in one.describe()
+
+
+def test_a_member_of_the_released_version(hosts, udp_on, appswitch_command, public):
+    using.need_wireguard()
+    new, old = lab = hosts(2)
+    for host in lab:
+        use(host, Versions(appswitch_command, public, "0.3.0").released)
+    using.secure(lab)
+    use(new, appswitch_command)
+    new.up("--upgrade")
+    with new.namespace.call(lambda: socket.create_server(("", 6379))):
+        await_tunnel(new, old, state="up", mtu=1420)
+        assert can_connect(old, (inner(new), 6379))
+        new.up("--tunnel-ports", "own")
+        wait_until(lambda: not can_connect(old, (inner(new), 6379)), lambda: "the closed port", PATIENCE)
+    server(udp_on, old, "web")
+    new.namespace.drop(f"udp dport {TUNNEL_PORT} udp length > 1200")  # only the answers are lost
+    await_tunnel(new, old, state="up", mtu=1152)
+    assert transfers(client(udp_on, new), "web")
+    assert tunnel_to(old, new)["state"] == "up"
+    old.namespace.drop('iifname "appswitch*" tcp flags == syn', verdict="reject with tcp reset")
+    await_tunnel(new, old, state="down", fault="firewall")
+    assert "too old to test their tunnels" in new.control("doctor", status=1).stdout
+
+
+def test_the_released_version_cannot_join_with_another_range(hosts, appswitch_command, public):
+    new, old = hosts(2)
+    using.found(new, "--tunnel-range", "10.200.0.0/16")
+    use(old, Versions(appswitch_command, public, "0.3.0").released)
+    assert "too old" in refusal(old, "up", "--join", new.token())
