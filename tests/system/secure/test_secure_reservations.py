@@ -137,11 +137,11 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
         use(host, first_secure.released)
     found(admin, "--egress-gateway")
     join(member, admin.token(), "--egress", "gateway")
-    old_file = Path(using.memory(member)).read_text()
     db = server(udp_on, member, "db", ip=ADDRESS)
     admin.wait_service("db", 80, count=2)
     use(admin, appswitch_command)
     admin.up("--upgrade")
+    assert "seeds" not in json.loads(Path(using.memory(admin)).read_text())  # at once, before its router is up
     lab.await_members()
     wait_until(lambda: "too old to reserve" in admin.control("reservations").stderr, admin.describe)
 
@@ -158,7 +158,7 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
     for actor in (db, caller):
         actor.close()
     member.cli("down")
-    assert json.loads(old_file)["secure"]
+    assert "seeds" in json.loads(Path(using.memory(member)).read_text())
     use(member, appswitch_command)
     member.up()
     lab.await_members()
