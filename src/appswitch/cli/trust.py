@@ -198,7 +198,7 @@ COMMAND = Command(
     """
     init           make this host the admin; all members get certificates
     enforce        move all traffic into the tunnel, and accept nothing else
-    rotate         replace the authority, so that removed admins and old exports lose their power
+    rotate         replace the authority: old copies of its key lose their power
     export FILE    save the authority's certificate and key (- for stdout)
     import FILE    make this host an admin, too (- for stdin)
 

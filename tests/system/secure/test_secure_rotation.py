@@ -102,6 +102,7 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
     assert "replaced while this host was away" in refusal(away, "up")
     away.cli("leave")
     assert "has replaced the token's authority" in refusal(away, "up", "--join", unused)
+    assert [row["source"] for row in admin.cli("audit", "--action", "refused", "-o", "json")] == [away.address]
     join(away, admin.token())
     with closing(Table(f"{away.run_dir}/table", readonly=True)) as table:
         assert exchange.head_of(table).current  # the policy has a signature of the new authority

@@ -36,8 +36,14 @@ class Admission:
         ledger, level = self._identity.ledger, message.get("level")
         level, known = level if isinstance(level, int) else 1, set(ledger.members)
         secret = message.get("token")
-        who = f"token {issued_tokens.id_of(secret)}" if isinstance(secret, bytes) else "the cluster's key"
+        who = (
+            f"token {issued_tokens.id_of(secret)}"
+            if isinstance(secret, bytes)
+            else "the cluster's key" * ("key" in message)
+        )
         try:
+            if message.get("is_other_authority"):
+                raise Untrusted("its token is from another cluster, or from before `trust rotate`")
             self._check_cluster(level)
             enrollment.admit(self._identity, message, ring, live)
         except Untrusted as error:
@@ -72,4 +78,4 @@ def _name_in(message: tls.Message) -> str:
     with suppress(Untrusted):
         if isinstance(request := message.get("request"), bytes):
             return certificates.read_request(request).name
-    return "(no valid request)"
+    return "(unknown)"
