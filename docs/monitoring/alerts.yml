@@ -26,7 +26,7 @@ groups:
         annotations:
           summary: "No data passes a tunnel of {{ $labels.instance }}. See `appswitch doctor`."
       - alert: AppSwitchTlsPortBlocked
-        expr: appswitch_cluster_tunnel_faults{fault="tcp-port"} > 0
+        expr: appswitch_cluster_tunnel_faults{reason="tcp-port"} > 0
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -129,7 +129,7 @@ def _cluster_metrics(cluster: Row, members: list[Row]) -> Iterator[Family]:
     samples = [Sample({"state": state}, tunnels[state]) for state in tunnel_health.STATES]
     yield Family("cluster_tunnels", "gauge", "Hosts of a secure cluster, by the state of their tunnel.", samples)
     faults = Counter(row["tunnel"].get("fault") for row in members if row.get("tunnel") and row["state"] != "left")
-    samples = [Sample({"fault": fault}, faults[fault]) for fault in tunnel_health.FAULTS]
+    samples = [Sample({"reason": fault}, faults[fault]) for fault in tunnel_health.FAULTS]
     yield Family("cluster_tunnel_faults", "gauge", "Hosts of a secure cluster, by the fault of their tunnel.", samples)
     if cluster.get("key"):
         help_text = "Fraction of its encryption limit that the cluster's key has used."

@@ -135,7 +135,8 @@ class TunnelMonitor:
 
     async def _probe(self, host: CertifiedHost) -> None:
         """Test the tunnel and then the TLS port. Repeat that once if either has newly failed."""
-        for is_repeat in (False, True):
+        is_blocked = False
+        for _ in range(2):
             started, was_failing = time.monotonic(), self.health(host).is_failing
             observing = asyncio.create_task(self._observe(host)) if was_failing else None
             try:
@@ -149,8 +150,8 @@ class TunnelMonitor:
                 if observing:
                     observing.cancel()
             self._record(host, self.health(host).passed(time.monotonic()))
-            is_blocked = await self._is_tls_port_blocked(host)
-            if not is_blocked or is_repeat or self.health(host).fault:
+            was_blocked, is_blocked = is_blocked, await self._is_tls_port_blocked(host)
+            if not is_blocked or was_blocked or self.health(host).fault:
                 self._record(host, replace(self.health(host), fault=TCP_PORT if is_blocked else None))
                 return
 
