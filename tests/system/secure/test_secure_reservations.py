@@ -141,7 +141,7 @@ def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_com
     admin.wait_service("db", 80, count=2)
     use(admin, appswitch_command)
     admin.up("--upgrade")
-    assert "seeds" not in json.loads(Path(using.memory(admin)).read_text())  # at once, before its router is up
+    assert "seeds" not in json.loads(Path(using.memory(admin)).read_text())
     lab.await_members()
     wait_until(lambda: "too old to reserve" in admin.control("reservations").stderr, admin.describe)
 

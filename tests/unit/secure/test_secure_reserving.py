@@ -1,15 +1,20 @@
 """The decisions about reservations, their notices and their place in the service table."""
 
+import json
 from contextlib import closing
 
 import msgpack
 
 from appswitch.cluster import rows
 from appswitch.cluster.mirror import Mirror
+from appswitch.cluster.ring import Ring
 from appswitch.model.address import pack
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.reservation import Reservation, excess, settle
+from appswitch.switch import membership
+from appswitch.switch.membership import Membership
+from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import names
 from appswitch.table.records import MAX_VALUE_SIZE
 from appswitch.table.store import Table
@@ -72,3 +77,14 @@ def test_names_and_aliases_are_reserved_before_their_rows_are_written(tmp_path):
         mirror.write()
         client = Identity("web", pack("10.1.0.9"), (), 0)
         assert (names.matches(table, "db", client, None), names.reserved(table, "db", client, None)) == ([], DB)
+
+
+def test_a_secure_members_file_of_the_old_format_counts_as_unsaved(tmp_path):
+    path, member = tmp_path / "cluster.json", Membership("h1", "label", Ring.initial(bytes(32)), secure=True)
+    file = MembershipFile(str(path), None)
+    path.write_text(json.dumps(member.document()))
+    file.load()
+    assert not file.is_up_to_date(member)
+    membership.save(str(path), member)
+    file.load()
+    assert file.is_up_to_date(member)
