@@ -101,8 +101,9 @@ class WireGuardDevice:
 
     def is_routed(self, address: str) -> bool:
         """Return whether the route to the tunnel's range has this host's tunnel `address` as its source."""
+        other = str(self._network[2 if str(self._network[1]) == address else 1])
         with suppress(OSError), socket.socket(type=socket.SOCK_DGRAM) as probe:
-            probe.connect((str(self._network[1]), 9))  # sends nothing
+            probe.connect((other, 9))  # sends nothing
             return bool(probe.getsockname()[0] == address)
         return False
 
