@@ -230,6 +230,7 @@ soak: dev
 	$(VENV_PYTHON) -m pytest -s tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 \
 	  tests/system/kernel/test_kernel_takeover.py --handovers 100 tests/system/secure/long_secure_tunnel.py \
+	  tests/system/secure/long_secure_model.py \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 
