@@ -127,10 +127,6 @@ def link_options(links: Mapping[str, str]) -> list[str]:
     return [f"--link={alias}={name}" for alias, name in links.items()]
 
 
-def url(host: str, port: int) -> str:
-    return f"http://{host}.localhost" + ("" if port == 80 else f":{port}")
-
-
 def needed(graph: Mapping[str, Sequence[str]], keys: Iterable[str]) -> set[str]:
     """Return the keys of all direct and indirect dependencies of these parts."""
     dependencies: set[str] = set()

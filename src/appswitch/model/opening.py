@@ -11,12 +11,12 @@ from typing import NamedTuple
 from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like
 from appswitch.model.exposure import BY_HOST, PublishedSocket
 from appswitch.model.identity import Refusal
+from appswitch.model.link_names import link_host
 from appswitch.model.service import TCP, Service
 from appswitch.text.number import whole
 
 #: The maximum number of host ports that one program may open.
 MAX_OPENINGS = 32
-SUFFIX = ".localhost"
 NEEDS_NAME = "--open serves http://NAME.localhost, and this program has no name: give it one with --name"
 
 
@@ -41,7 +41,7 @@ class Url(NamedTuple):
     host_port: int
 
     def __str__(self) -> str:
-        return f"http://{self.name}{SUFFIX}:{self.host_port}"
+        return f"http://{link_host(self.name)}:{self.host_port}"
 
 
 def parse(text: str) -> Opening:

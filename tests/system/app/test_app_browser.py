@@ -21,7 +21,7 @@ from system.api.browser import Browser
 
 CHECKOUT = Path(__file__).parents[3]
 SHOP = Path(__file__).with_name("shop")
-MAIN, FIX = "http://shop.localhost:5173", "http://fix.shop.localhost:5173"
+MAIN, FIX = "http://shop.localhost:5173", "http://fix-shop.localhost:5173"
 
 
 @pytest.fixture(scope="module")

@@ -52,10 +52,10 @@ def test_worktrees_and_their_includes_share_nothing(folder, roots_host):
     fix = folder("Fix")
     (fix.path / "deep").mkdir()
     assert shop.app("up", "-d").stdout.split() == [
-        "http://ledger.pay.shop.localhost:8000",
+        "http://ledger-pay-shop.localhost:8000",
         "http://shop.localhost:5173",
     ]
-    assert "http://fix.shop.localhost:5173" in fix.app("up", "-d", cwd=fix.path / "deep").stdout.split()
+    assert "http://fix-shop.localhost:5173" in fix.app("up", "-d", cwd=fix.path / "deep").stdout.split()
     for copy, name in ((shop, "shop"), (fix, "fix.shop")):
         assert browse(roots_host, name, 5173) == (200, f"{name}/web#1")
         assert copy.ask("6379", "5173>pay:80", "pay.shop:80", "pay:80>6379", "pay:80>ledger:8000", "pay:6379") == [

@@ -114,7 +114,7 @@ def test_the_host_header_chooses_the_program(shared: Switch, actor: Start, port:
         assert exchange(port, request(host)) == exchange(port, request(host), "::1") == "fix"
     assert Counter(get(port, "shop") for _ in range(12)).keys() == {"shop 0", "shop 1"}
 
-    urls = [f"http://fix.shop.localhost:{port}", f"http://shop.localhost:{port}"]
+    urls = [f"http://fix-shop.localhost:{port}", f"http://shop.localhost:{port}"]
     assert published(shared, "fix.shop") == [urls[:1]]
     assert {url for row in shared.cli("ps", "--port", str(port), "-o", "json") for url in row["published"]} == {*urls}
     assert urls[0] in shared.cli("inspect", "fix.shop")

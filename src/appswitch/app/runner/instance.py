@@ -14,13 +14,14 @@ from contextlib import ExitStack
 from dataclasses import dataclass, field
 
 from appswitch.app import logs, status
-from appswitch.app.plan import Part, url
+from appswitch.app.plan import Part
 from appswitch.app.process_tree import ProcessTree
 from appswitch.app.runner.rules import CpuActivity
 from appswitch.app.status import InstanceStatus
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
+from appswitch.model.link_names import link_url
 
 #: Seconds until an unfinished line, such as a prompt, is reported.
 _FLUSH_DELAY = 1.0
@@ -155,7 +156,7 @@ class PartInstance:
             pid=child.pid if child else None,
             process=child.key if child else None,
             namespace=child.tree.namespace if child else 0,
-            urls=[url(part.host, port) for port in dict.fromkeys(ports)] if self.child else [],
+            urls=[link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else [],
             failures=self.failures,
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,

@@ -15,7 +15,7 @@ from contextlib import closing
 from appswitch.app import diagnosis, readiness, status
 from appswitch.app.command import become, run_command
 from appswitch.app.logs import LogLine
-from appswitch.app.plan import APP_VARIABLE, url
+from appswitch.app.plan import APP_VARIABLE
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
@@ -25,6 +25,7 @@ from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, ha
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
+from appswitch.model.link_names import link_url
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 
@@ -123,7 +124,7 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
 def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them."""
     printer, plan = Printer(request.names, 1), request.plan
-    links = (url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
+    links = (link_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
     interrupt_times: list[float] = []
     keys = None if all_parts else request.keys

@@ -14,7 +14,6 @@ from itertools import islice
 
 from appswitch.app import diagnosis, logs, readiness
 from appswitch.app.file.document import EXTERNAL
-from appswitch.app.plan import url
 from appswitch.app.session import Session
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
@@ -24,6 +23,7 @@ from appswitch.cli.main import print_stderr
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.output import Row, report
 from appswitch.control.errors import SwitchError
+from appswitch.model.link_names import link_url
 from appswitch.text.number import whole
 
 _LINES_PER_WRITE = 500
@@ -126,7 +126,7 @@ def check(values: Values, _: list[str]) -> int:
             "kind": part.kind,
             "instances": part.instances,
             "needs": part.needs,
-            "links": [url(part.host, port) for port in part.opens],
+            "links": [link_url(part.host, port) for port in part.opens],
             "folder": None if part.kind == EXTERNAL else part.folder,
             "command": part.command[2] if part.command[:2] == ["/bin/sh", "-c"] else shlex.join(part.command),
         }

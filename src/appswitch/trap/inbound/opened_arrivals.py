@@ -21,6 +21,7 @@ from appswitch.linux.view import view
 from appswitch.model import opening, opening_http
 from appswitch.model.address import pack
 from appswitch.model.exposure import PublishedSocket
+from appswitch.model.link_names import SUFFIX, link_label
 from appswitch.model.opening import Opening
 from appswitch.model.opening_http import MAX_HEAD, BadRequest, HttpError, host_of
 from appswitch.model.service import Service
@@ -187,7 +188,9 @@ class OpenedPorts:
         ]
 
     def _route(self, client: _Client) -> None:
-        names, name = self._names_at(client.host_port), client.host.removesuffix(opening.SUFFIX)
+        names, name = self._names_at(client.host_port), client.host.removesuffix(SUFFIX)
+        if name != client.host and name not in names:
+            name = next((other for other in names if link_label(other) == name), name)
         if name == client.host or name not in names:
             self._refuse(client, opening_http.unknown_host(client.host, client.host_port, names))
             return
@@ -227,7 +230,7 @@ class OpenedPorts:
             self._route(client)
 
     def _refuse_overloaded(self, client: _Client) -> None:
-        self._refuse(client, opening_http.overloaded(client.host.removesuffix(opening.SUFFIX)))
+        self._refuse(client, opening_http.overloaded(client.host.removesuffix(SUFFIX)))
 
     # errors -----------------------------------------------------------------------------------------
 
