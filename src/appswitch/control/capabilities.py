@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.model.capabilities import ADDED_IN_0_2
+from appswitch.model.capabilities import ADDED_IN_0_2, KERNEL_BIND
 from appswitch.model.capabilities import CURRENT as CURRENT
 
 
@@ -34,7 +34,8 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options["at"], "--at", "gateways"),
         (options.get("open"), "--open", "apps"),
         (options.get("link"), "--link", "apps"),
-        (options.get("generator") in ("ptrace", "kernel"), f"--generator {options.get('generator')}", "generators"),
+        (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
+        (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),
         (options.get("egress") == "gateway", "--egress gateway", "gateways"),
     ):
         if used:

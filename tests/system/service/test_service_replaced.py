@@ -82,7 +82,7 @@ def test_kernel_generator_is_refused_until_the_upgrade(hosts, versions, kernel_o
     use(host, versions.released)
     host.up()
     replace_files(host, versions)
-    assert "kernel generator is not available" in host.check(["true"], options=KERNEL, status=125).stderr
+    assert "up --upgrade" in host.check(["true"], options=KERNEL, status=125).stderr
     host.up("--upgrade")
     using.server(kernel_on, host, "web")
     using.await_reached(using.client(kernel_on, host), "web")
