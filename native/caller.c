@@ -43,12 +43,31 @@ Object caller_process(const struct call *call)
     return known ? known : METHOD(call->program, group, thread);
 }
 
-/* Duplicate one of the caller's descriptors. Python opens the pidfd at a thread's first call, and raises any error. */
-int caller_copy(const struct call *call, int number)
+/* Python opens the pidfd at a thread's first call, and raises any error. */
+static int copy_descriptor(const struct call *call, int number, bool may_be_closed)
 {
     Object pidfd = lookup(GET(call->program, _pidfds), caller_thread(call));
     long copy = pidfd ? syscall(SYS_pidfd_getfd, as_int(pidfd), number, 0) : -1;
+    if (pidfd && copy < 0 && errno == EBADF && may_be_closed)
+        return -1;
     return own(copy >= 0 ? copy : as_int(METHOD(call->program, copy, call_object(call), integer(number))));
+}
+
+/* Duplicate one of the caller's descriptors. Raises if it is not open. */
+int caller_copy(const struct call *call, int number)
+{
+    return copy_descriptor(call, number, false);
+}
+
+/* Duplicate the descriptor in the call's first argument. If it is not open, answer with EBADF and return -1.
+ * Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.
+ */
+int caller_copy_or_answer(const struct call *call)
+{
+    int copy = copy_descriptor(call, INT_ARGUMENT(call, 0), true);
+    if (copy < 0)
+        call_answer(call, EBADF);
+    return copy;
 }
 
 /* Read /proc's fdinfo for one of the caller's descriptors into a string, and return its length. */

@@ -98,6 +98,7 @@ struct call call_from(Object program, Object object);
 Object caller_thread(const struct call *);
 Object caller_process(const struct call *);
 int caller_copy(const struct call *, int number);
+int caller_copy_or_answer(const struct call *);
 size_t caller_describe(const struct call *, int number, char *text, size_t capacity);
 bool caller_read(const struct call *, uint64_t address, void *to, size_t size);
 int caller_write_value(const struct call *, const void *value, size_t size);

@@ -14,14 +14,18 @@ static bool answer_with_name(const struct call *call, int sock, Object end, Obje
 
 bool handle_getsockname(struct call *call)
 {
-    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    int sock = caller_copy_or_answer(call);
+    if (sock < 0)
+        return true;
     Object end = lookup(core.ends_by_cookie, cookie_of(sock));
     return end && answer_with_name(call, sock, end, GET(end, local));
 }
 
 bool handle_getpeername(struct call *call)
 {
-    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    int sock = caller_copy_or_answer(call);
+    if (sock < 0)
+        return true;
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
     if (!end || IS(end, closed) || contains(FINAL(GET(core.worker, connecting)), cookie))
         return false;

@@ -163,3 +163,15 @@ def test_calls_that_python_helps_with_are_counted_apart(switch, actor_on):
     program = actor_on(switch)
     grown = counted(switch, lambda: program("with socket() as s: s.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)"))
     assert (grown["by_python"], grown["in_python"]) == (0, 1)
+
+
+@pytest.mark.parametrize(("generator", "traps"), [("seccomp", 2 * TIMES), ("ptrace", 0)])
+def test_a_search_through_closed_descriptors_does_not_enter_python(switch, actor_on, generator, traps):
+    program = actor_on(switch, options=["--generator", generator])
+    program("import ctypes, errno; c = ctypes.CDLL(None, use_errno=True)")
+    search = """
+for function in (c.getsockname, c.getpeername):
+    assert (function(900, None, None), ctypes.get_errno()) == (-1, errno.EBADF)
+"""
+    grown = counted(switch, lambda: program(search))
+    assert (grown["in_python"], grown["core_calls"]) == (0, traps)

@@ -15,7 +15,7 @@ from appswitch.linux.registers import Registers
 from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR
 from appswitch.trap.tracer.stops import Stops
 
-_ALL_SIGNALS = (1 << 64) - 1
+_ALL_SIGNALS, _INT_MASK = (1 << 64) - 1, (1 << 32) - 1
 #: With this number of descriptors, ppoll(2) fails immediately.
 _TOO_MANY = -1
 
@@ -42,6 +42,19 @@ class HeldCall:
         self._missed_stop = False
         #: The mask of the signals that the thread may take, without effect, on its way to the next call.
         self._discarded = 0
+
+    def names_closed_descriptor(self) -> bool:
+        """Return whether the call asks for the address of a descriptor that is not open, so that it needs no worker.
+
+        Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.
+        """
+        if self.registers.number not in (NR.getsockname, NR.getpeername):
+            return False
+        try:
+            os.lstat(f"/proc/{self.tid}/fd/{self.registers.arguments[0] & _INT_MASK}")
+        except OSError as error:
+            return error.errno == errno.ENOENT and os.access(f"/proc/{self.tid}/fd", os.R_OK)  # hidepid gives it, too
+        return False
 
     def answer(self, result: int) -> None:
         self._wake()

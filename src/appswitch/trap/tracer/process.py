@@ -185,6 +185,8 @@ class Tracer:
     def _hold(self, call: HeldCall) -> None:
         if not self._linked:
             self._finish(call, -errno.ENOSYS)  # as the kernel does when a seccomp listener is closed
+        elif call.names_closed_descriptor():
+            self._finish(call, -errno.EBADF)
         elif self._calls.add(call):
             self._unsent.append(call)
             self._park_later(call)
