@@ -5,6 +5,7 @@
 #include <arpa/inet.h>
 #include <linux/netlink.h>
 #include <sys/mount.h>
+#include <sys/statvfs.h>
 
 #define SYSCTL(name) "/proc/sys/net/" name
 
@@ -130,11 +131,30 @@ static bool mount_root_files(const char *run_dir, const struct root_files *files
     return true;
 }
 
+/* Mount the program's interfaces over the host's in /sys where that is allowed, as launch/sysfs.py does. */
+static bool mount_interfaces(const char *run_dir)
+{
+    static const char *const directories[] = {"/sys/class/net", "/sys/devices/virtual/net"};
+    char path[PATH_MAX];
+    struct statvfs host;
+    snprintf(path, sizeof path, "%s/stats/sys", run_dir);
+    if (access(*directories, F_OK) || statvfs("/sys", &host) || host.f_flag & ST_RDONLY || mkdir(path, 0777) ||
+        mount("sysfs", path, "sysfs", MS_NOSUID | MS_NODEV, NULL))
+        return true;
+    for (size_t at = 0; at < COUNT(directories); at++) {
+        snprintf(path, sizeof path, "%s/stats%s", run_dir, directories[at]);
+        if (!mount_over(directories[at], path))
+            return false;
+    }
+    return true;
+}
+
 /* Build the namespaces. Steps that a host may not support come first, so they fail before the program is registered. */
 bool build_namespaces(struct launch *launch)
 {
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
            mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
-           mount_root_files(launch->control.run_dir, &launch->root_files);
+           mount_root_files(launch->control.run_dir, &launch->root_files) &&
+           mount_interfaces(launch->control.run_dir);
 }

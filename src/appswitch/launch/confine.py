@@ -11,7 +11,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import Any, NamedTuple, NoReturn
 
-from appswitch.launch import filter, namespace_setup, outer_listener
+from appswitch.launch import filter, namespace_setup, outer_listener, sysfs
 from appswitch.launch.namespace_setup import NamespacePlan
 from appswitch.linux import arch, landlock, program_cgroup, seccomp, sock_diag
 
@@ -90,6 +90,8 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         raise LaunchError(f"AppSwitch supports x86_64 and aarch64, not {arch.MACHINE}: run it on such a machine")
     try:
         program_namespace = namespace_setup.build(plan)
+        if plan.private_dir:
+            sysfs.install(plan.private_dir)
         diags = diag_sockets()
         landlock.deny_tcp_connect()
     except namespace_setup.SetupError as error:

@@ -10,6 +10,7 @@ from __future__ import annotations
 import os
 from contextlib import suppress
 
+from appswitch.launch import sysfs
 from appswitch.linux import libc, namespace, tcp_table
 
 #: The only directory of procfs that is always empty. Unlike the run directory, it is reachable wherever /proc is.
@@ -17,7 +18,6 @@ _MOUNT_POINT = "/proc/fs/nfsd"
 _FILES, _LINKS = f"{_MOUNT_POINT}/net", f"{_MOUNT_POINT}/links"
 #: This makes ss(8) read tcp and tcp6. Its netlink socket belongs to the private namespace.
 ENVIRONMENT = {b"PROC_NET_TCP": b"/proc/net/tcp"}
-_SYSFS_DIRECTORIES = ("class/net", "devices/virtual/net")
 
 
 def install(private_dir: str) -> None:
@@ -32,11 +32,8 @@ def install(private_dir: str) -> None:
         _keep_uncovered("/sys", private_dir)
         with suppress(OSError):  # runtimes search the mount table for their control group, and should find it once
             namespace.unmount(f"{private_dir}/sys/fs/cgroup")
-    os.mkdir(sysfs := f"{private_dir}/own-sys")
-    with namespace.temporary_sysfs(sysfs):
-        for directory in _SYSFS_DIRECTORIES:
-            with suppress(FileNotFoundError):
-                namespace.mount_over(f"/sys/{directory}", f"{sysfs}/{directory}")
+    sysfs.cover_interfaces(f"{private_dir}/own-sys")
+    namespace.unmount(f"{private_dir}/own-sys")
 
 
 def open_tcp_tables(root: str) -> list[int]:

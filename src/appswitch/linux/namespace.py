@@ -12,8 +12,6 @@ import os
 import socket
 import struct
 import sys
-from collections.abc import Iterator
-from contextlib import contextmanager
 
 from appswitch.linux import features, libc, procfs
 from appswitch.linux.capabilities import NET_BIND_SERVICE, SIOCGSKNS
@@ -137,14 +135,9 @@ def mount_tree(target: str, source: str) -> None:
     libc.call("mount", os.fsencode(source), os.fsencode(target), None, _MS_BIND | _MS_REC, None)
 
 
-@contextmanager
-def temporary_sysfs(directory: str) -> Iterator[None]:
-    """Mount a sysfs over `directory` for the block. It lists the devices of the current network namespace."""
+def mount_sysfs(directory: str) -> None:
+    """Mount a sysfs over `directory`. It lists the devices of the current network namespace."""
     libc.call("mount", b"sysfs", os.fsencode(directory), b"sysfs", _MS_NOSUID | _MS_NODEV, None)
-    try:
-        yield
-    finally:
-        unmount(directory)
 
 
 def unmount(directory: str) -> None:

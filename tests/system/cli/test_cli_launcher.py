@@ -140,7 +140,7 @@ mount -t tmpfs -o mode=755 tmpfs /run && mount -t tmpfs -o mode=755 tmpfs /var/l
 touch "$APPSWITCH_CONFIG"
 install -do {ORDINARY.uid} /run/user
 user() {{ setpriv --reuid {ORDINARY.uid} --regid {ORDINARY.gid} --clear-groups "$@"; }}
-show=(/bin/echo python run grep -o '[a-z/]*/stats' /proc/self/mounts)
+show=(/bin/echo python run grep -om1 '[a-z/]*/stats' /proc/self/mounts)
 "$0" up --socket-mode 666 >&2
 "$1" "${{show[@]}}"
 user "$1" "${{show[@]}}"

@@ -22,6 +22,20 @@ def test_a_sandbox_reaches_itself_alone(switch: Switch, compare: Callable[..., N
         compare(switch, "sandbox.py", options=("--transport", transport))
 
 
+@pytest.mark.same_without_core
+def test_sysfs_lists_the_programs_interfaces_and_a_sandbox_can_mount_its_own(switch: Switch) -> None:
+    script = """
+        ip -o link | awk -F'[ :@]+' '{print $2, $1}' | sort; echo
+        cd /sys/class/net && for name in *; do echo $name $(cat $name/ifindex); done; echo
+        unshare -Urnm sh -c 'mount -t sysfs sys /sys && ls /sys/class/net'
+    """
+    by_netlink, by_sysfs, in_sandbox = switch.check(["sh", "-c", script], status=0).stdout.split("\n\n")
+    assert by_sysfs == by_netlink
+    assert "as0" in by_sysfs.split()
+    assert "lo" in in_sandbox.split()
+    assert "as0" not in in_sandbox
+
+
 @pytest.mark.same_without_core  # it leaves the sockets of sandboxes to Python
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str, indirect=True)
 @pytest.mark.parametrize("file", FILES)
