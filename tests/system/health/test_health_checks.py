@@ -32,6 +32,20 @@ def test_unhealthy_instances_are_skipped_unless_all_are_unhealthy(shared: Switch
     assert shared.ask("denials") == []
 
 
+def test_a_server_that_refuses_its_name_is_asked_for_localhost(shared: Switch, actor: Start) -> None:
+    server = taught(actor("picky", options=["--health", "http:/", *QUICK]))
+    server("site = Site('a'); site.status = 503")
+    for status in (400, 403):
+        server(f"site.refusal = b'HTTP/1.1 {status} No\\r\\n\\r\\n' + bytes(500_000); site.status = {status + 100}")
+        await_states(shared, "picky", "unhealthy", reason=f"HTTP status {status + 100}")
+    server("site.status = 200")
+    await_states(shared, "picky", "up")
+    server("site.requests.clear()")
+    assert "Host: localhost\r\n" in wait_until(lambda: server("site.requests"), shared.describe)[0]
+    server("site.refusal = b'HTTP/1.1 200 OK\\r\\n\\r\\n'; site.status = 404")
+    wait_until(lambda: "Host: picky\r\n" in server("site.requests[-1]"), shared.describe)
+
+
 def test_tcp_means_that_the_program_accepts(shared: Switch, actor: Start) -> None:
     server = actor("deaf", options=["--health", "tcp:81", *QUICK])
     server("greet(listen(80), 'a')")

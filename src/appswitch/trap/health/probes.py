@@ -14,7 +14,7 @@ from contextlib import ExitStack, closing, suppress
 from appswitch.launch.check_runner import REQUEST, RESULT
 from appswitch.linux.view import view
 from appswitch.model.address import is_any, loopback_like
-from appswitch.model.health import HTTP, Check, http_failure, http_request
+from appswitch.model.health import FALLBACK_HOST, HOST_REFUSALS, HTTP, Check, http_failure, http_request
 from appswitch.model.service import TCP, Service
 from appswitch.peer import handoff, tcp
 from appswitch.table.ends import INGRESS, UNIX
@@ -75,6 +75,9 @@ class ConnectionProbe:
     """Connects to the program's listener directly, so no policy applies.
 
     That is a Unix listener. A *carrier* connection to it brings the program's socket, and a `Note` with its addresses.
+
+    If the server refuses the program's name as Host, the same check asks again for `localhost`. Later checks begin with
+    that for as long as they pass, because servers log each refusal.
     """
 
     def __init__(self, worker: Worker, program: TrappedProgram, check: Check, report: Report) -> None:
@@ -84,8 +87,13 @@ class ConnectionProbe:
         self._watched: socket.socket | None = None
         self._handle = self._received = 0
         self._head = b""
+        self._uses_fallback = self._fallback_passed = False
 
     def start(self) -> None:
+        self._uses_fallback, self._fallback_passed = self._fallback_passed, False
+        self._attempt()
+
+    def _attempt(self) -> None:
         worker, port = self._worker, self._check.port
         rows = [row for row in worker.table.services(self._program.number, TCP) if port in (0, row.port)]
         for row in sorted(rows, key=lambda row: (row.own_only, row.port))[:_MAX_TRIES]:
@@ -108,7 +116,8 @@ class ConnectionProbe:
         note = handoff.Note(kind, address, self._worker.source_ports.next(address), address, row.port)
         with theirs, closing(carrier.dup()) as copy:
             if self._check.kind == HTTP:
-                ours.send(http_request(self._check, self._program.identity.name_or_address, row.port), _NONBLOCKING)
+                host = FALLBACK_HOST if self._uses_fallback else self._program.identity.name_or_address
+                ours.send(http_request(self._check, host, row.port), _NONBLOCKING)
             else:
                 ours.shutdown(socket.SHUT_WR)
             handoff.send(copy, theirs.fileno(), note)
@@ -143,11 +152,42 @@ class ConnectionProbe:
         # Read the rest too, because servers log errors about clients that close early.
         self._received += len(data)
         self._head += data[: _MAX_HEAD - len(self._head)]
-        if (failure := http_failure(self._head)) is not None:
+        failure = http_failure(self._head)
+        if failure in HOST_REFUSALS and not self._uses_fallback:
+            self._retry_with_fallback(self._watched, failure)
+            return
+        if failure is not None:
+            self._fallback_passed = self._uses_fallback and not failure
             self._report(failure)
         if not data or self._received > _MAX_RESPONSE:
             self.stop()
             self._report("the answer is not HTTP" if self._head else "it closed the connection without an answer")
+
+    def _retry_with_fallback(self, refused: socket.socket, failure: str) -> None:
+        """Send the second request. The rest of the first response is discarded, so that the server can finish it."""
+        events, remaining = self._worker.events, _MAX_RESPONSE
+
+        def discard(_: int) -> None:
+            nonlocal remaining
+            try:
+                count = len(refused.recv(1 << 16, _NONBLOCKING))
+            except BlockingIOError:
+                return
+            except OSError:
+                count = 0
+            remaining -= count
+            if not count or remaining < 0:
+                discarding.close()
+
+        self._unwatch()
+        discarding = self._sockets.enter_context(ExitStack())
+        discarding.enter_context(refused)
+        discarding.callback(events.unwatch, refused, events.watch(refused.fileno(), discard))
+        self._uses_fallback = True
+        try:
+            self._attempt()
+        except OSError:
+            self._report(failure)
 
     def _unwatch(self) -> None:
         if self._watched is not None:

@@ -16,6 +16,7 @@ class Site:
 
     def __init__(self, label, pause=0.0, graceful=False):
         self.label, self.pause, self.status, self.ending = label, pause, 200, False
+        self.refusal = b""  # the answer to any Host but localhost
         self.requests, self.threads, self.listener = [], [], listen(80, backlog=64)
         threading.Thread(target=self.accept, daemon=True).start()
         if graceful:
@@ -31,6 +32,9 @@ class Site:
         with sock, suppress(OSError):
             while request := sock.recv(4096).decode():
                 self.requests.append(request)
+                if self.refusal and "Host: localhost\r\n" not in request:
+                    sock.sendall(self.refusal)
+                    continue
                 time.sleep(self.pause)
                 last = self.ending or "close" in request
                 head = f"HTTP/1.1 {self.status} So\r\nContent-Length: {len(self.label)}\r\n"
