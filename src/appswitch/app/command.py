@@ -9,6 +9,7 @@ from typing import NoReturn
 
 from appswitch.control.paths import RunDir
 from appswitch.launch import confine, launcher
+from appswitch.text.system_text import encodable
 
 
 def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
@@ -18,7 +19,7 @@ def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str])
     compiled = launcher.installed() if " " not in sys.executable else None
     # The compiled launcher takes the interpreter and its flags as one argument, as in a "#!" line.
     python = [str(compiled), f"{sys.executable} -IS"] if compiled else [sys.executable, "-IS"]
-    return [*python, f"-c{code}", "run", f"--run-dir={run_dir}", *options, "--", *command]
+    return [*python, f"-c{code}", "run", f"--run-dir={run_dir}", *map(encodable, [*options, "--", *command])]
 
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:

@@ -12,6 +12,7 @@ from typing import Any, NamedTuple
 from appswitch.app.file.document import EXTERNAL, LISTEN, ONCE
 from appswitch.control.errors import SwitchError
 from appswitch.model import app_tags
+from appswitch.text import system_text
 from appswitch.text.similar import similar_names
 
 #: Parts connect by TCP, so that they behave on one host as they do across hosts.
@@ -19,6 +20,9 @@ TRANSPORT_OPTION = "--transport=tcp"
 MANAGED_OPTION = f"--tag={app_tags.MANAGED}=true"
 #: The environment variables that every part gets.
 APP_VARIABLE, PART_VARIABLE, INSTANCE_VARIABLE = "APPSWITCH_APP", "APPSWITCH_PART", "APPSWITCH_INSTANCE"
+URL_VARIABLE = "APPSWITCH_URL"
+#: foreman's variable for a process's name and number, such as `web.1`.
+PROCESS_VARIABLE = "PS"
 
 
 class Part(NamedTuple):
@@ -63,11 +67,13 @@ class Part(NamedTuple):
     def runs_like(self, other: Part) -> bool:
         """Return whether a process that was started for this part can also serve as `other`.
 
-        Added links are ignored: a new part gives all others a new link, which alone must not restart them.
+        Added links are ignored: a new part gives all others a new link, which alone must not restart them. Nor must
+        another part's `open`, which changes APPSWITCH_URL.
         """
-        fields = ("kind", "command", "folder", "env", "options", "needs")
+        fields = ("kind", "command", "folder", "options", "needs")
         same_links = all(other.links.get(alias, name) == name for alias, name in self.links.items())
-        return same_links and all(getattr(self, field) == getattr(other, field) for field in fields)
+        same_env = self.env | {URL_VARIABLE: ""} == other.env | {URL_VARIABLE: ""}
+        return same_links and same_env and all(getattr(self, field) == getattr(other, field) for field in fields)
 
     def arguments(self) -> list[str]:
         """Return the options of `appswitch run`. The default transport is not in `options`, so it restarts no part."""
@@ -76,7 +82,9 @@ class Part(NamedTuple):
 
     def environment(self, base: Mapping[str, str], instance: int) -> dict[str, str]:
         variables = {APP_VARIABLE: self.host, PART_VARIABLE: self.key, INSTANCE_VARIABLE: str(instance)}
-        return {**base, "PWD": self.folder, **self.env, **variables}
+        if self.env.get(PROCESS_VARIABLE) == f"{(name := self.key.rpartition('/')[2])}.1":
+            variables[PROCESS_VARIABLE] = f"{name}.{instance}"
+        return system_text.environment({**base, "PWD": self.folder, **self.env, **variables})
 
 
 class Plan(NamedTuple):

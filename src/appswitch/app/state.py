@@ -22,7 +22,7 @@ from appswitch.app.status import InstanceStatus
 from appswitch.control import paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
-from appswitch.linux import libc, procfs
+from appswitch.linux import libc, procfs, storage
 
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 
@@ -114,6 +114,24 @@ class StateDir:
         document["boot"] = record.boot or procfs.read_text(_BOOT_ID).strip()
         (self.path / "status.new").write_text(json.dumps(document))
         os.replace(self.path / "status.new", self.path / "status.json")
+
+    def read_env_files(self) -> list[Path] | None:
+        """Return the files of --env-file with which the copy was started, or None if the option was not given."""
+        try:
+            return [Path(name) for name in json.loads((self.path / "env-files.json").read_bytes())]
+        except (OSError, ValueError, TypeError):
+            return None
+
+    def write_env_files(self, files: Sequence[Path] | None) -> None:
+        """Save what `read_env_files` returns. Raises SwitchError."""
+        path = self.path / "env-files.json"
+        try:
+            if files is None:
+                path.unlink(missing_ok=True)
+            else:
+                storage.write_atomically(str(path), json.dumps(list(map(str, files))).encode())
+        except OSError as error:
+            raise self.unusable_error(error) from None
 
     @contextmanager
     def _socket_address(self) -> Iterator[str]:

@@ -30,6 +30,7 @@ class UnitSettings(NamedTuple):
     wants_switch: bool  # the switch has a unit, which they depend on
     user: str | None = None  # for system units only, as is `group`
     group: str | None = None
+    env_files: Sequence[str] = ()  # the values of --env-file
 
 
 def exported_from(text: str, name: str) -> str | None:
@@ -118,9 +119,8 @@ def _service_section(settings: UnitSettings) -> list[str]:
 
 
 def _exec_command(plan: Plan, part: Part, settings: UnitSettings) -> str:
-    return _command_line(
-        [*settings.command, "app", "exec", part.key, *settings.switch, "--file", plan.file, "--as", plan.name]
-    )
+    copy = ["--file", plan.file, "--as", plan.name, *(f"--env-file={name}" for name in settings.env_files)]
+    return _command_line([*settings.command, "app", "exec", part.key, *settings.switch, *copy])
 
 
 def _instance_units(plan: Plan, part: Part) -> list[str]:

@@ -9,7 +9,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from appswitch.app import logs
-from appswitch.app.file import app_toml, loader, planner, procfile
+from appswitch.app.file import app_toml, loader, planner
 from appswitch.app.file.document import FileError, shell_command
 from appswitch.app.plan import needed
 from appswitch.control.errors import SwitchError
@@ -69,6 +69,11 @@ def load(tmp_path, monkeypatch):
         (PART + "restart = true", 3, '"always", not true'),
         (PART + 'stop-signal = "STOP"', 3, "one of TERM, INT"),
         (PART + 'env = ["A=1"]', 3, "takes a table"),
+        (PART + "env-file = false", 3, 'a list of paths or "none", not false'),
+        (PART + 'env_file = ["none", ".env"]', 3, "or only none"),
+        ('\nenv_file = "gone"\n' + PART, 2, "gone does not exist"),
+        (f"env-file = {['x'] * 33}\n" + PART, 1, "at most 32 files"),
+        (PART + f'env.A = "{"${APPSWITCH_URL}" * 6000}"', 3, "longer than"),
         (PART + "open = 70000", 3, "open takes PORT"),
         (PART + 'weight = 2\nhealth = "htp"', 4, "health takes"),
         (PART + 'health = "tcp"\nhealth_interval = "soon"', 4, "health-interval takes"),
@@ -94,14 +99,14 @@ def test_a_mistake_is_reported_with_its_file_and_line(load, text, line, words):
 def test_errors_in_other_files_name_those_files(load):
     for files, place in (
         ({"pay/app.toml": PART + "oops = 1"}, "pay/app.toml:3"),
-        ({"pay/app.toml": PART, "pay/.env": "A=1\n\n\nB='secret\n"}, "pay/.env:4"),
+        ({"pay/app.toml": PART, "pay/.env": "A=1\n\n\nB=secret\0\n"}, "pay/.env:4"),
         ({"pay/.env": "", "pay/app.toml": '\n[back]\napp = ".."'}, "pay/app.toml:3"),
     ):
         with pytest.raises(FileError, match=f"^{place}: ") as caught:
             load('[pay]\napp = "pay"', **files)
         assert "secret" not in str(caught.value)
-    with pytest.raises(FileError, match=r"^old/Procfile:2: expected NAME: COMMAND"):
-        load('[pay]\napp = "old"', **{"old/Procfile": "web: x\nworker\n"})
+    with pytest.raises(FileError, match=r"^old/Procfile:2: the file has no process"):
+        load('[pay]\napp = "old"', **{"old/Procfile": "\nworker\n"})
 
 
 def test_includes_have_limits(load):
@@ -116,9 +121,9 @@ def test_includes_have_limits(load):
 
 def test_a_pipe_in_place_of_a_file_does_not_hang(load, tmp_path):
     load(PART)
-    os.mkfifo(tmp_path / "shop/.env")
+    os.mkfifo(tmp_path / "shop/Procfile")
     with pytest.raises(SwitchError, match="not a regular file"):
-        load(PART)
+        load('[a]\napp = "Procfile"')
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
@@ -136,6 +141,7 @@ def test_files_mean_the_same_however_they_were_saved(load, encoding, newline):
             "b/.env": saved("PORT=80\n"),
         },
     )
+    assert plan.env.pop("APPSWITCH_URL") == "http://shop.localhost"
     assert plan.env == {"A": "1", "B": "two 1\n", "C": "${A} $x", "D": "é#f", "E": "x\ny", "F": "/home/user/d"}
     assert {key: (part.command[-1], part.env.get("PORT")) for key, part in plan.parts.items()} == {
         "a": ("x\ny", None),
@@ -143,11 +149,6 @@ def test_files_mean_the_same_however_they_were_saved(load, encoding, newline):
         "b/work_er": ("y", "180"),
     }
     assert "A" not in plan.parts["b/web"].env
-
-
-def test_expansion_in_a_dotenv_is_bounded():
-    with pytest.raises(FileError, match="longer than"):
-        procfile.parse_env(".env", "A=xxxxxxxx\n" + "A=${A}${A}${A}${A}\n" * 40, {})
 
 
 def test_every_option_of_run_and_the_order_of_variables(load, tmp_path):
@@ -175,7 +176,7 @@ def test_every_option_of_run_and_the_order_of_variables(load, tmp_path):
     """
     api, cache = load(text, "copy", **{".env": "A=env\nB=env", "api/x": ""}).parts.values()
     assert (api.command, api.folder) == (["x", "1"], str(tmp_path / "shop/api"))
-    assert api.env == {"A": "env", "B": "file", "C": "part", "D": "true"}
+    assert api.env == {"A": "env", "B": "file", "C": "part", "D": "true", "APPSWITCH_URL": "http://copy.localhost"}
     assert {"--tag=tier=1", "--balance=hash", "--weight=3", "--health-timeout=1.5", "--egress=deny"} < {*api.options}
     assert {"--name=copy", "--hostname=box.copy", "--expose=127.0.0.1:8080:80", "--wait-for=db:1"} < {*api.options}
     assert (api.ports, api.links["cache"], api.links["shop"]) == ([80], "cache.copy", "copy")

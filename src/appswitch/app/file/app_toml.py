@@ -19,7 +19,7 @@ from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
 _OPTIONS = {field.option: field for field in FIELDS}
-_PART_KEYS = (*_KINDS, "needs", "dir", "env", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
+_PART_KEYS = (*_KINDS, "needs", "dir", "env", "env-file", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "env")
 #: Maps the keys of Compose and other tools to ours, for suggestions in error messages.
 _SYNONYMS = {
@@ -28,6 +28,7 @@ _SYNONYMS = {
     "depends-on": "needs",
     "after": "needs",
     "environment": "env",
+    "dotenv": "env-file",
     "working-dir": "dir",
     "cwd": "dir",
     "replicas": "instances",
@@ -87,6 +88,11 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
             app_file.strict = strict
         case "env", _:
             app_file.env = _convert("env", _to_environment, value)
+        case "env-file" | "env_file", _:
+            if app_file.env_files is not None:
+                raise ValueError("env-file is already set: keep one")
+            app_file.env_files = _convert("env-file", _to_env_files, value)
+            app_file.lines["env-file"] = app_file.lines[key]
         case "name" | "ip" | "strict", _:
             expected = "true or false" if key == "strict" else "a string"
             raise ValueError(f"{key} takes {expected}, not {format_value(value)}")
@@ -95,7 +101,7 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
         case _ if key in _PART_KEYS:
             raise ValueError(f"{key} belongs to a part: put it below a table such as [web]")
         case _:
-            raise ValueError(_unknown_key_message(key, ("name", "ip", "strict", "env")))
+            raise ValueError(_unknown_key_message(key, ("name", "ip", "strict", "env", "env-file")))
 
 
 def _parse_entry(path: str, name: str, line: int, table: dict[str, Any], lines: dict[str, int]) -> AppEntry:
@@ -157,6 +163,8 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             entry.dir = _to_string(value)
         case "env", _:
             entry.env = _to_environment(value)
+        case "env-file", _:
+            entry.env_files = _to_env_files(value)
         case "instances", int(count) if type(count) is int and 1 <= count <= document.MAX_INSTANCES:
             entry.instances = count
         case "instances", _:
@@ -189,6 +197,13 @@ def _to_string(value: object) -> str:
 
 def _to_strings(value: object) -> list[str]:
     return [_to_string(item) for item in (value if isinstance(value, list) else [value])]
+
+
+def _to_env_files(value: object) -> list[str]:
+    names = value if isinstance(value, list) else [value]
+    if not all(isinstance(name, str) for name in names):
+        raise ValueError(f'takes a path, a list of paths or "none", not {format_value(value)}')
+    return document.env_file_names(list(map(str, names)))
 
 
 def _to_environment(value: object) -> dict[str, str]:

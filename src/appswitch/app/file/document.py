@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import re
 import signal
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
 
 from appswitch.control.errors import SwitchError
@@ -19,9 +20,10 @@ LISTEN, START, AUTO = "listen", "start", "auto"
 COMMAND_PART = "app-run"
 STOP_SIGNALS = ("TERM", "INT", "QUIT", "HUP", "USR1", "USR2", "WINCH", "KILL")
 
-MAX_PARTS, MAX_INSTANCES = 500, 100
+MAX_PARTS, MAX_INSTANCES, MAX_ENV_FILES = 500, 100, 32
 #: The maximum size in bytes of one argument or environment variable; execve(2) allows 128 KiB.
 MAX_VALUE = 100_000
+_MAX_LISTED = 20
 
 _PLAIN_COMMAND = re.compile(r"[\w./+-]+( +[\w@%+=:,./-]+)*")
 _SHELL_BUILTINS = re.compile(r"\.|cd|command|eval|exec|exit|export|read|set|source|time|trap|ulimit|umask|unset|wait")
@@ -47,6 +49,7 @@ class AppEntry:
     needs: list[str] = field(default_factory=list)
     dir: str = "."
     env: dict[str, str] = field(default_factory=dict)
+    env_files: list[str] | None = None  # None stands for those of its file
     instances: int = 1
     restart: str = NEVER
     stop_signal: int = signal.SIGTERM
@@ -57,6 +60,14 @@ class AppEntry:
 
     def line_of(self, key: str) -> int:
         return self.lines.get(key, self.line)
+
+    def host_below(self, host: str) -> str:
+        """Return its virtual host, given its file's. An include, or a part with a name or address, gets a subdomain."""
+        if self.kind == EXTERNAL:
+            return self.target
+        if self.kind == INCLUDE or self.options.keys() & {"name", "ip"}:
+            return f"{self.options.get('name', [self.name])[0].lower()}.{host}"
+        return host
 
 
 @dataclass(slots=True)
@@ -69,6 +80,7 @@ class AppFile:
     ip: str | None = None
     strict: bool = False
     env: dict[str, str] = field(default_factory=dict)
+    env_files: list[str] | None = None  # None stands for .env, if that exists
     lines: dict[str, int] = field(default_factory=dict)
 
 
@@ -76,6 +88,30 @@ def format_value(value: object) -> str:
     """Format a value for an error message, truncated to 80 characters."""
     text = repr(value).lower() if isinstance(value, bool) else repr(value)
     return text if len(text) <= 80 else text[:80] + "…"
+
+
+def format_names(names: Iterable[str]) -> str:
+    """Format a list for a message, without duplicates, and shortened if it is long."""
+    unique = [name[:80] for name in dict.fromkeys(names)]
+    return ", ".join(unique[:_MAX_LISTED]) + (f" and {len(unique) - _MAX_LISTED} more" if unique[_MAX_LISTED:] else "")
+
+
+def skipped_lines_message(path: str, lines: Sequence[int], expected: str) -> str:
+    """Return the warning for the lines of a file that have no effect."""
+    subject = f"lines {format_names(map(str, lines))} are" if lines[1:] else "this line is"
+    return f"{path}:{lines[0]}: {subject} skipped: expected {expected}"
+
+
+def env_file_names(values: Sequence[str]) -> list[str]:
+    """Return the paths that `env-file` or --env-file gives. Raises ValueError with a message that follows the key."""
+    names = [check_value(value.strip()) for value in values]
+    if [name.lower() for name in names] == ["none"]:
+        return []
+    if any(name.lower() in ("", "none") for name in names):
+        raise ValueError("takes the paths of files, or only none")
+    if len(names) > MAX_ENV_FILES:
+        raise ValueError(f"takes at most {MAX_ENV_FILES} files")
+    return names
 
 
 def part_name(raw_name: str, others: dict[str, AppEntry]) -> str:

@@ -41,7 +41,7 @@ Options = dict[str, list[str]]
 
 
 class Source(NamedTuple):
-    """A loaded file. `name` is its declared or default name. `folders` and `included` are keyed by entry name."""
+    """A loaded file. `name` is its declared or default name. The fields after `dotenv` are keyed by entry name."""
 
     document: AppFile
     name: str
@@ -49,6 +49,7 @@ class Source(NamedTuple):
     dotenv: dict[str, str]
     folders: dict[str, str]
     included: dict[str, Source]
+    part_dotenv: dict[str, dict[str, str]] = {}  # replaces `dotenv` for a part with its own `env-file`
 
 
 class _Scope(NamedTuple):
@@ -67,12 +68,7 @@ class _Scope(NamedTuple):
         return self.source.document.entries
 
     def host_of(self, entry: AppEntry) -> str:
-        """Return an entry's virtual host. An include, or a part with its own name or address, gets a subdomain."""
-        if entry.kind == EXTERNAL:
-            return entry.target
-        if entry.kind == INCLUDE or entry.options.keys() & {"name", "ip"}:
-            return f"{entry.options.get('name', [entry.name])[0].lower()}.{self.host}"
-        return self.host
+        return entry.host_below(self.host)
 
     def target(self, entry: AppEntry) -> str:
         """Return the value of the tag `app.needs` that allows connections to `entry`."""
@@ -165,7 +161,7 @@ class Planner:
             host=host,
             command=entry.command,
             folder=source.folders.get(entry.name, source.folder),
-            env=source.dotenv | document.env | entry.env | scope.env,
+            env=source.part_dotenv.get(entry.name, source.dotenv) | document.env | entry.env | scope.env,
             options=arguments,
             links=links,
             needs=needs,

@@ -25,15 +25,15 @@ class _Subcommand(NamedTuple):
 
 
 _SUBCOMMANDS = {
-    "up": _Subcommand(start.up, ("--detach", "--only", "--timeout")),
+    "up": _Subcommand(start.up, ("--env-file", "--detach", "--only", "--timeout")),
     "down": _Subcommand(stop.down, ("--timeout",)),
-    "restart": _Subcommand(start.restart, ("--timeout",)),
+    "restart": _Subcommand(start.restart, ("--env-file", "--timeout")),
     "logs": _Subcommand(view.show_logs, ("--follow", "--tail")),
     "ps": _Subcommand(view.ps, ("--all", "--output"), takes_args=False),
-    "run": _Subcommand(start.run, ("--timeout",), failure_code=125),
-    "exec": _Subcommand(units.exec_part, ("--instance", "--marker"), failure_code=125),
-    "check": _Subcommand(view.check, ("--output",), takes_args=False),
-    "export": _Subcommand(units.export, ("--only", "--to", "--user")),
+    "run": _Subcommand(start.run, ("--env-file", "--timeout"), failure_code=125),
+    "exec": _Subcommand(units.exec_part, ("--env-file", "--instance", "--marker"), failure_code=125),
+    "check": _Subcommand(view.check, ("--env-file", "--output"), takes_args=False),
+    "export": _Subcommand(units.export, ("--env-file", "--only", "--to", "--user")),
 }
 _SYNONYMS = {"start": "up", "stop": "down", "status": "ps", "ls": "ps", "config": "check"}
 
@@ -77,7 +77,8 @@ COMMAND = Command(
         Option("--marker", "", "exec: used by exported units to announce that the part is ready"),
         Option("--to", "DIR", "export: where to write the units (default: systemd's folder)"),
         Option("--user", "USER", "export: write system units that run as this user"),
-        Option("--file", "FILE", "the file, or its folder (default: app.toml or Procfile, here or above)"),
+        Option("--file", "FILE", "the file, or its folder (default: app.toml, Procfile or Procfile.dev)"),
+        Option("--env-file", "FILE", "read this instead of .env, or none; kept while the copy runs", many=True),
         Option("--as", "NAME", "the copy's name (default: the application's, prefixed by a git worktree's name)"),
         OUTPUT,
         RUN_DIR,

@@ -7,13 +7,15 @@ runner is the background process that supervises its parts, the file's entries.
 from __future__ import annotations
 
 import os
+import re
+from collections.abc import Iterable
 from pathlib import Path
 
 from appswitch.app import session, state
-from appswitch.app.file import loader
+from appswitch.app.file import document, env_files, loader
 from appswitch.app.plan import Plan
 from appswitch.app.state import CopyRecord, StateDir
-from appswitch.cli.main import warn
+from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.run import find_or_start_switch
 from appswitch.control import client, paths
@@ -21,6 +23,9 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.launch import confine
 from appswitch.model.identity import Refusal, check_name
+
+#: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
+_INHERITED_FILE = re.compile(r"/dev/stdin$|/dev/fd/|/proc/")
 
 
 def environment() -> dict[str, str]:
@@ -30,27 +35,62 @@ def environment() -> dict[str, str]:
 
 def load(values: Values) -> Plan:
     """Load the plan of the copy that --as names, or else of this folder's default copy. Raises SwitchError."""
-    if (file := _find_file(values)) is not None:
-        return loader.load(file, _chosen_name(values), environment())
-    if os.path.isdir(start := _search_start(values)):
-        raise SwitchError(
-            f"{start} has no app.toml or Procfile: write one (see `appswitch app --help`), or give --file"
-        )
-    raise SwitchError(f"{start} does not exist: give --file an app.toml, a Procfile or their folder")
+    file = _require_file(values)
+    return _load(values, file, _chosen_name(values) or loader.default_name(file))
 
 
 def load_running(values: Values) -> Plan:
     """Like `load`, but without --as prefer a running copy of this file, even if it has another name."""
-    plan = load(values)
-    live = [record.name for copy, record in known_copies(values) if record.file == plan.file and is_live(copy, record)]
-    if values.flag("--as") or not live or plan.name in live:
-        return plan
-    return loader.load(Path(plan.file), _single_name(live), environment())
+    file = _require_file(values)
+    name = _chosen_name(values) or loader.default_name(file)
+    live = [record.name for copy, record in known_copies(values) if record.file == str(file) and is_live(copy, record)]
+    return _load(values, file, name if values.flag("--as") or not live or name in live else _single_name(live))
+
+
+def _load(values: Values, file: Path, name: str) -> Plan:
+    """Load a plan and print its warnings. Without --env-file, a running copy keeps the files that it was given."""
+    known = ((copy, record) for copy, record in known_copies(values) if (record.file, record.name) == (str(file), name))
+    running = next((copy for copy, _ in known if copy.has_runner()), None)
+    notice = None if running or values.flag("--file") else loader.unused_file_message(file, _search_start(values))
+    if notice:
+        print_stderr(notice)
+    files = chosen_env_files(values)
+    if files is None and running and (files := running.read_env_files()) is not None:
+        for path in files:
+            if _INHERITED_FILE.match(str(path)) or not (os.path.exists(path) or env_files.is_optional(path)):
+                raise SwitchError(f"{name} was started with --env-file {path}, which is gone: give --env-file again")
+    return loader.load(file, name, environment(), loader.LoadOptions(files, warn, print_stderr))
+
+
+def chosen_env_files(values: Values) -> list[Path] | None:
+    """Return the files of --env-file, or None without that option. As with foreman, commas may separate them."""
+    if not (given := values.all("--env-file")):
+        return None
+    try:
+        names = document.env_file_names(
+            [name for text in given for name in ([text] if os.path.lexists(text) else text.split(","))]
+        )
+    except ValueError as error:
+        raise UsageError(f"--env-file {error}") from None
+    files = [Path(os.path.abspath(os.path.expanduser(name))) for name in names]
+    for path in files:
+        if not os.path.lexists(path) and not env_files.is_optional(path):
+            raise SwitchError(f"--env-file: {path} does not exist: give an existing file, or none")
+    return files
+
+
+def create_folders(plan: Plan, keys: Iterable[str]) -> None:
+    """Create the parts' missing folders, which are those that are named after the copy. Raises SwitchError."""
+    for part in (plan.parts[key] for key in keys):
+        try:
+            os.makedirs(part.folder, exist_ok=True)
+        except OSError as error:
+            raise SwitchError(f"cannot create {part.folder} ({error.strerror}): change the dir of {part.key}") from None
 
 
 def find(values: Values) -> tuple[StateDir, CopyRecord]:
     """Find the selected copy for a command that starts nothing. This works even if the file is invalid or deleted."""
-    file, name, known = _find_file(values), _chosen_name(values), known_copies(values)
+    file, name, known = _find_file(values, or_ended=True), _chosen_name(values), known_copies(values)
     if name is not None:
         matches = [(copy, record) for copy, record in known if record.name == name]
         for copy, record in matches:
@@ -65,13 +105,14 @@ def find(values: Values) -> tuple[StateDir, CopyRecord]:
         return candidates[0]
     if name is not None and file is None:
         raise SwitchError(f"no application is called {name}: `appswitch app ps --all` lists those that run")
-    plan = load(values)
+    file = _require_file(values)
+    name = name or loader.default_name(file)
     for copy, record in candidates:
-        if record.name == plan.name:
+        if record.name == name:
             return copy, record
     if live:
         _single_name([record.name for _, record in live])  # raises, because several are running
-    return StateDir(run_dirs(values)[0], plan.name, os.environ), CopyRecord(plan.name, plan.file, ended=True)
+    return StateDir(run_dirs(values)[0], name, os.environ), CopyRecord(name, str(file), ended=True)
 
 
 def current_record(copy: StateDir, saved: CopyRecord) -> CopyRecord:
@@ -147,7 +188,26 @@ def _search_start(values: Values) -> Path:
         raise SwitchError("the current folder was removed: change to another") from None
 
 
-def _find_file(values: Values) -> Path | None:
+def _require_file(values: Values) -> Path:
+    if (file := _find_file(values)) is not None:
+        return file
+    if os.path.isdir(start := _search_start(values)):
+        raise SwitchError(loader.missing_file_message(start))
+    raise SwitchError(f"{start} does not exist: give --file an app.toml, a Procfile or their folder")
+
+
+def _find_file(values: Values, *, or_ended: bool = False) -> Path | None:
+    """Return the application file. A running Procfile.dev needs no --file, nor with `or_ended` one that ran last."""
     given, start = values.one("--file"), _search_start(values)
     path = loader.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
-    return None if path is None else loader.canonical(path)
+    if path is None:
+        return None
+    path = loader.canonical(path)
+    if given is None and (other := loader.development_file(path.parent)):
+        known = [(copy, record) for copy, record in known_copies(values) if _chosen_name(values) in (None, record.name)]
+        files = {record.file for copy, record in known if is_live(copy, record)}
+        if or_ended and files.isdisjoint(map(str, (path, other))):
+            files = {record.file for _, record in known}
+        if str(other) in files and str(path) not in files:
+            return other
+    return path

@@ -12,6 +12,7 @@ import signal
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from pathlib import Path
 
 from appswitch.app import diagnosis, readiness, state, status
 from appswitch.app.logs import LogLine
@@ -36,7 +37,7 @@ class StartRequest:
     """A request to start the parts in `keys`, after stopping those in `restart`.
 
     `distributed` means that other parts run on other hosts (--only). `for_command` is set by `app run`, which leaves a
-    running copy unchanged.
+    running copy unchanged. `env_files` are those of --env-file, which later commands use while the copy runs.
     """
 
     def __init__(
@@ -48,9 +49,10 @@ class StartRequest:
         distributed: bool,
         restart: Sequence[str] = (),
         for_command: bool = False,
+        env_files: Sequence[Path] | None = None,
     ) -> None:
         self.plan, self.keys, self._distributed, self._restart = plan, keys, distributed, list(restart)
-        self._for_command = for_command
+        self._for_command, self._env_files = for_command, env_files
         self.state = StateDir(run_dir, plan.name, os.environ)
         self.names = [name for key in keys for name in plan.parts[key].instance_names]
         self.errors = Printer(self.names, 2)
@@ -85,6 +87,9 @@ class StartRequest:
                 session.send("hold")  # keeps the copy up while the command runs
                 self.keys = [row.key for row in session.rows if row.state != status.STOPPED]
             else:
+                app_copy.create_folders(self.plan, self.keys)
+                if self._env_files is not None or not self.has_joined:
+                    self.state.write_env_files(self._env_files)
                 request = {"plan": self.plan, "start": self.keys, "restart": self._restart}
                 session.send("up", **request, distributed=self._distributed, env=app_copy.environment(), follow=follow)
             session.wait(lambda: True)  # for the reply

@@ -26,6 +26,7 @@ from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
 from appswitch.model.link_names import link_url
+from appswitch.text import system_text
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
 
@@ -37,7 +38,13 @@ def up(values: Values, args: list[str]) -> int:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load(values)
     keys = plan.select(args, with_needs=not distributed)
-    request = StartRequest(app_copy.ensure_switch(values, plan), plan, keys, distributed=distributed)
+    request = StartRequest(
+        app_copy.ensure_switch(values, plan),
+        plan,
+        keys,
+        distributed=distributed,
+        env_files=app_copy.chosen_env_files(values),
+    )
     if values.flag("--detach"):
         return _start_detached(request, timeout)
     return _start_attached(request, all_parts=not args)
@@ -66,7 +73,14 @@ def restart(values: Values, args: list[str]) -> int:
                 )
             selected = [key for key in selected if key not in elsewhere]
     keys = plan.select(selected, with_needs=not record.distributed) if selected else []
-    request = StartRequest(run_dir, plan, keys, distributed=record.distributed, restart=selected)
+    request = StartRequest(
+        run_dir,
+        plan,
+        keys,
+        distributed=record.distributed,
+        restart=selected,
+        env_files=app_copy.chosen_env_files(values),
+    )
     return _start_detached(request, timeout, outlive_foreground=False)
 
 
@@ -77,8 +91,10 @@ def run(values: Values, command: list[str]) -> int:
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     run_dir = app_copy.ensure_switch(values, plan)
     argv = run_command(run_dir, plan.options, command)
-    env = app_copy.environment() | plan.env | {APP_VARIABLE: plan.name}
-    request = StartRequest(run_dir, plan, plan.select([]), distributed=False, for_command=True)
+    env = system_text.environment(app_copy.environment() | plan.env | {APP_VARIABLE: plan.name})
+    request = StartRequest(
+        run_dir, plan, plan.select([]), distributed=False, for_command=True, env_files=app_copy.chosen_env_files(values)
+    )
     if not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
         for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)

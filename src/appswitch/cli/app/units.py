@@ -103,7 +103,9 @@ def _unit_settings(values: Values) -> systemd.UnitSettings:
         with suppress(KeyError):
             group = grp.getgrnam(_GROUP).gr_name
     search_path = os.environ.get("PATH", os.defpath)
-    return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group)
+    chosen = app_copy.chosen_env_files(values)
+    env_files = [] if chosen is None else list(map(str, chosen)) or ["none"]
+    return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group, env_files)
 
 
 def _exported_from(path: Path, name: str) -> str | None:
@@ -139,6 +141,7 @@ def exec_part(values: Values, args: list[str]) -> int:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
         open_options = [f"--open={part.env['PORT']}"] if part.opens_any else []
         argv = run_command(run_dir, [*part.arguments(), *open_options], args[1:] or part.command)
+    app_copy.create_folders(plan, keys)
     os.chdir(part.folder)
     become(argv, env)
 
