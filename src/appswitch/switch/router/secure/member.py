@@ -43,6 +43,9 @@ CHECK_INTERVAL = 1.0
 INTRODUCTION_TIMEOUT = 2.0
 #: Seconds between ledger comparisons with a random member: normally, and while a tunnel is down.
 SYNC_INTERVAL, RETRY_INTERVAL = 30.0, 3.0
+#: Seconds before a host starts a handshake with a peer that has just announced itself. Two handshakes that cross cancel
+#: each other, and WireGuard needs 5 s or more to recover.
+HANDSHAKE_DELAY = 0.5
 #: How often connections with removed hosts are searched for, once in each `CHECK_INTERVAL`.
 _MAX_RESET_ROUNDS = 60
 #: The causes in `SecureMember.problems` that mean that the ledger is not fully applied.
@@ -241,10 +244,15 @@ class SecureMember:
     async def _update_peers(self) -> None:
         try:
             for address in await self.mesh.update_peers():
-                self._router.spawn(self.mesh.probe(address))
+                self._router.spawn(self._probe_second(address))
             self._set_problem("peers", None)
         except TunnelError as error:
             self._set_problem("peers", f"cannot configure the tunnel: {error}")
+
+    async def _probe_second(self, address: str) -> None:
+        """Probe a peer that is new, has moved or has restarted, after it has had time to start the handshake itself."""
+        await asyncio.sleep(HANDSHAKE_DELAY)
+        await self.mesh.probe(address)
 
     async def _reset_connections(self) -> None:
         members = {host.address for host in (self.identity.host, *self.identity.peers)}
