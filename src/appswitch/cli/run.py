@@ -187,7 +187,7 @@ def _open_trace(path: str | None, uid: int) -> list[int]:
     """Return the descriptor for --trace in a list, if any. "" is standard error. User `uid` will write to it."""
     if path is None:
         return []
-    from appswitch.trap.tracing.sink import check as check_sink
+    from appswitch.linux.sink import check as check_sink
 
     flags = os.O_WRONLY | os.O_CREAT | os.O_TRUNC | os.O_APPEND | os.O_NONBLOCK | os.O_NOCTTY | os.O_CLOEXEC
     try:

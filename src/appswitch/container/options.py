@@ -23,7 +23,9 @@ from appswitch.text.number import whole
 
 _PREFIX, _TAG = "appswitch.", "tag."
 #: The fields that a label of the same name sets. Tags have one label each, and the engine sets the hostname.
-_LABELS = {field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname)}
+_LABELS = {
+    field.option: field for field in FIELDS if field not in (ProgramSpec.tags, ProgramSpec.hostname, ProgramSpec.host_port)
+}
 _KEYS = (*_LABELS, "ports", "drain")
 _MAX_PORTS = 2048
 _MAX_UNSCOPED_LENGTH = 136
@@ -69,6 +71,11 @@ def decide(facts: Facts, *, scoped: bool = False) -> ContainerOptions:
     """Return the container's options. Raises Refusal if a key is unknown, or a value is invalid or ambiguous."""
     settings = _user_settings(facts)
     for key in settings:
+        if key.replace("_", "-") in ("host-port", "host-ports"):
+            raise Refusal(
+                f"{_PREFIX}{key} is not for containers, which must not reach this machine's localhost: remove it, and "
+                "connect to another address of the machine"
+            )
         if key not in _KEYS and not key.startswith(_TAG):
             raise Refusal(f"{_PREFIX}{key[:80]} is unknown: after {_PREFIX} write tag.KEY, {', '.join(_KEYS)}")
         if key.startswith(_TAG) and engine_tags.is_reserved(key.removeprefix(_TAG)):

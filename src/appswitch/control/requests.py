@@ -73,6 +73,14 @@ class GetApp(ControlRequest, op="app"):
     names: Sequence[str]
 
 
+class ForgetPorts(ControlRequest, op="forget_ports"):
+    """Forgets that the caller's application with the digest `file` has bound `ports`, and all ports but `parts`' own."""
+
+    file: str
+    parts: Sequence[str]
+    ports: Sequence[int]
+
+
 class FindHosts(ControlRequest, op="hosts_running"):
     """Lists the other hosts that run a program with this name or virtual IP."""
 

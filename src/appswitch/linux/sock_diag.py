@@ -19,6 +19,7 @@ _NETLINK_SOCK_DIAG = 4
 _SOCK_DIAG_BY_FAMILY = 20
 _V4_MAPPED_PREFIX = bytes(10) + b"\xff\xff"
 _MAX_ATTEMPTS = 5
+_LOOPBACK_INDEX = 1
 #: Sets of states are masks of 1 << TCP_*.
 _ALL_STATES = 0xFFFFFFFF
 LISTEN = 1 << 10
@@ -162,16 +163,32 @@ def tcp_ports_connected(netlink: socket.socket) -> set[int]:
 
 def tcp_owner(local: tuple[bytes, int], peer: tuple[bytes, int]) -> int | None:
     """Return the uid of the socket with exactly these endpoints (addresses as IPv6) in this namespace, or None."""
-    family = socket.AF_INET if local[0].startswith(_V4_MAPPED_PREFIX) else socket.AF_INET6
-    addresses = (address[12:] if family == socket.AF_INET else address for address, _ in (local, peer))
-    socket_id = struct.pack("!HH16s16s4x8s", local[1], peer[1], *addresses, _ANY_COOKIE)
-    request = _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _ALL_STATES, socket_id)
-    with open_socket() as netlink:
-        body = _lookup(netlink, request)
+    body = _receiver(local, peer)
     # If there is no such connection, the kernel returns a listener on that port. A closed socket has no inode.
     if not body or _peer(body) != peer or not any(body[_INODE]):
         return None
     return _number(body, _UID)
+
+
+class ListeningSocket(NamedTuple):
+    cookie: int
+    inode: int
+    uid: int
+
+
+def loopback_listener(address: bytes, port: int) -> ListeningSocket | None:
+    """Return the listener of this namespace that would get a connection to a loopback address (as IPv6), or None."""
+    body = _receiver((address, port), (address, 0), _LOOPBACK_INDEX)  # no connection has a peer with port 0
+    return ListeningSocket(_number(body, _COOKIE), _number(body, _INODE), _number(body, _UID)) if body else None
+
+
+def _receiver(local: tuple[bytes, int], peer: tuple[bytes, int], interface: int = 0) -> bytes:
+    """Return the inet_diag_msg of the TCP socket that would receive a segment from `peer` at `local`, or b""."""
+    family = socket.AF_INET if local[0].startswith(_V4_MAPPED_PREFIX) else socket.AF_INET6
+    addresses = (address[12:] if family == socket.AF_INET else address for address, _ in (local, peer))
+    socket_id = struct.pack("!HH16s16s4s8s", local[1], peer[1], *addresses, struct.pack("=I", interface), _ANY_COOKIE)
+    with open_socket() as netlink:
+        return _lookup(netlink, _INET_REQUEST.pack(family, socket.IPPROTO_TCP, 0, 0, _ALL_STATES, socket_id))
 
 
 class SocketWithStorage(NamedTuple):

@@ -5,9 +5,10 @@ Add a name for each feature that an older switch would ignore or misread.
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
 OWNERS = "owners"
+HOST_PORTS = "host-ports"
 #: The kernel generator traps bind(), and has other BPF maps than in 0.3.0.
 KERNEL_BIND = "kernel-bind"
-CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS, KERNEL_BIND)
+CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", HOST_PORTS, OWNERS, KERNEL_BIND)
 
 
 def of_host(announcement: object) -> frozenset[str]:

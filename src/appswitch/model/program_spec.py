@@ -150,6 +150,7 @@ class ProgramSpec:
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
     )
+    host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
     generator = OneOf(
         "KIND",
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from appswitch.model import exposure, health, links, opening, publication
+from appswitch.model import exposure, health, host_ports, links, opening, publication
 from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_address, check_name, check_tags
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import GatewayPort
@@ -89,8 +89,16 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         at=at,
         open=opening.check(map(opening.parse, spec.open)),
         link=links.parse(spec.link),
+        host_port=_host_ports(spec.host_port),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
     )
+
+
+def _host_ports(texts: Sequence[str]) -> host_ports.HostPorts:
+    try:
+        return host_ports.parse(texts)
+    except ValueError as error:
+        raise Refusal(f"--host-port {error}") from None
 
 
 def _gateway_names(values: Sequence[str]) -> tuple[str, ...]:
@@ -114,6 +122,7 @@ def _check_kernel(options: ProgramOptions) -> None:
     """Raise Refusal for an option that `--generator kernel` (BPF decides, not a worker) cannot guarantee."""
     for used, option, reason in (
         (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
+        (options.host_port, "--host-port", "its hooks cannot tell the machine's ports from other programs'"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),
         (options.transport == UNIX, "--transport unix", "its connections are always TCP"),
         (options.balance == "least-connections", "--balance least-connections", "the kernel does not count them"),

@@ -31,6 +31,7 @@ from appswitch.table.cluster_ips import ClusterIps
 from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
 from appswitch.table.denials import Denials
 from appswitch.table.instance_states import Marks
+from appswitch.table.own_ports import OwnPorts
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import DRAINED, Records
@@ -111,6 +112,7 @@ class Table:
         self.sandboxes = SandboxTable(storage, self.records, self.program)
         self.cluster_ips = ClusterIps(storage)
         self.trust = TrustTable(storage)
+        self.own_ports = OwnPorts(storage)
 
     def close(self) -> None:
         self._storage.close()
@@ -218,9 +220,13 @@ class Table:
         """Delete the row at `key`. Return its event if it was a row of this host."""
         self._generations.changed(vip_of_key(key), txn)
         value = txn.pop(key, db=self._services)
-        if value is None or codec.host_of_key(key) != codec.OWN_HOST_ID:
+        is_local = codec.host_of_key(key) == codec.OWN_HOST_ID
+        if value is None or not (is_local or self._claims.own(vip_of_key(key), txn)):
             return []
-        row = read_service(value)
+        if (row := read_service(value)).proto == TCP:
+            self.own_ports.add_served(row, txn)
+        if not is_local:
+            return []
         txn.delete(_ID.pack(row.program) + key, db=self._own)
         return event.of_service(row, None)
 
@@ -393,6 +399,8 @@ class Table:
         """Replace this host's claims to a virtual IP. An empty list releases it."""
         with self._storage.transaction() as txn:
             self._claims.set_own(vip, claims, txn)
+            if not claims:
+                self.own_ports.release(vip, txn)
         self._notify_router([vip])
 
     def apply_host_claims(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:

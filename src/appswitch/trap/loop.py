@@ -52,7 +52,7 @@ from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.touched_log import TouchedLog
 from appswitch.trap.tracing.generator import TracingGenerator
-from appswitch.trap.tracing.sink import Sink
+from appswitch.linux.sink import Sink
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker
 

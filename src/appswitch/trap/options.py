@@ -7,6 +7,7 @@ from typing import Any, NamedTuple
 
 from appswitch.model.exposure import Exposure
 from appswitch.model.health import Check
+from appswitch.model.host_ports import HostPorts
 from appswitch.model.opening import Opening
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import GatewayPort
@@ -45,7 +46,8 @@ class ProgramOptions:
 
     Connects to the services in `wait_for` wait for up to `wait_timeout` seconds each. `expose` has the ports of this
     host that lead to the program, `open` those shared by HTTP Host name, and `publish` those of the gateways in `at`.
-    `link` maps aliases to names. `generator` is how its calls are intercepted, never `auto`.
+    `link` maps aliases to names. `generator` is how its calls are intercepted, never `auto`. `host_port` has the ports
+    of the machine's localhost that it may connect to.
     """
 
     transport: str = ProgramSpec.transport.default
@@ -61,6 +63,7 @@ class ProgramOptions:
     open: tuple[Opening, ...] = ()
     link: dict[str, str] = field(default_factory=dict)
     generator: str = SECCOMP
+    host_port: HostPorts = ()
 
     def linked(self, name: str) -> str:
         """Return the name that an alias stands for in this program, or the name itself."""
@@ -81,11 +84,12 @@ class ProgramOptions:
             "expose": [list(item) for item in self.expose],
             "publish": [list(item) for item in self.publish],
             "at": list(self.at),
+            "host_port": list(self.host_port),
             "open": [list(item) for item in self.open],
         }
         if self.generator == SECCOMP:
             del message["generator"]
-        return {key: value for key, value in message.items() if value or key not in ("open", "link")}
+        return {key: value for key, value in message.items() if value or key not in ("open", "link", "host_port")}
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:
@@ -94,6 +98,7 @@ class ProgramOptions:
             "expose": tuple(Exposure(*item) for item in message["expose"]),
             "publish": tuple(GatewayPort(*item) for item in message.get("publish", ())),
             "at": tuple(message.get("at", ())),
+            "host_port": tuple(message.get("host_port", ())),
             "open": tuple(Opening(*item) for item in message.get("open", ())),
         }
         if message.get("health"):

@@ -119,6 +119,8 @@ class TrappedProgram:
         #: worker served the program, and there may be more.
         self.connection_ports: set[int] = set()
         self.is_recovered = False
+        #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
+        self.explained_ports: set[int] = set()
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
         self.bound_unanswered: set[int] = set()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).

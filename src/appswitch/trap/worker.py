@@ -45,6 +45,7 @@ from appswitch.trap.events import Events
 from appswitch.trap.handshakes import Handshake, Handshakes
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.live_ends import LiveEnds
+from appswitch.trap.machine_ports import MachinePorts
 from appswitch.trap.memory import MemoryReclaimer
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
@@ -167,6 +168,7 @@ class Worker:
         routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
+        self.machine_ports = MachinePorts(self.table)
         connections = OpenConnections(
             self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
         )

@@ -14,7 +14,8 @@ from appswitch.linux import sockaddr
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import pack
-from appswitch.trap.tracing import formatting, sink
+from appswitch.linux import sink
+from appswitch.trap.tracing import formatting
 
 WEB = sockaddr.encode(socket.AF_INET, pack("100.64.1.2"), 80)
 SIX = sockaddr.encode(socket.AF_INET6, pack("2001:db8::1"), 443)

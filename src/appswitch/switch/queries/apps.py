@@ -5,9 +5,9 @@ An application is a set of programs that one file describes. Each has the tag `a
 
 from __future__ import annotations
 
-from contextlib import suppress
+from contextlib import closing, suppress
 
-from appswitch.control.requests import GetApp
+from appswitch.control.requests import ForgetPorts, GetApp
 from appswitch.control.validation import malformed
 from appswitch.linux import namespace, sock_diag
 from appswitch.model import app_tags
@@ -56,6 +56,12 @@ def application(view: View, table: Table, request: GetApp) -> Row:
         },
         "stopped": list(view.stopped),
     }
+
+
+def forget_ports(view: View, request: ForgetPorts) -> None:
+    """Let ports that the caller's application has bound lead to the machine's localhost again (`--host-port`)."""
+    with closing(Table(view.run_dir.table)) as table:
+        table.own_ports.forget(request.file, view.caller_uid, set(request.parts), set(request.ports))
 
 
 def _program_row(table: Table, entry: ProgramEntry) -> Row:

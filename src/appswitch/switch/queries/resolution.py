@@ -15,12 +15,13 @@ from random import Random
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
 from appswitch.linux.procfs import dispositions
-from appswitch.model.address import pack, show, unpack
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
-from appswitch.model.routing import balance, cluster_ip
-from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Reach, Refuse
+from appswitch.model.routing import balance, cluster_ip, host_loopback
+from appswitch.model.routing.resolve import vip_and_destination
+from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import TCP, Service
 from appswitch.peer.egress_gateways import EgressGateways
@@ -34,6 +35,7 @@ from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 from appswitch.text.similar import similar_names
 from appswitch.trap import options
+from appswitch.trap.machine_ports import MachinePorts
 
 _DNS_PORT = 53
 #: The reasons of refusals that `resolve` words differently from `flows`.
@@ -49,10 +51,18 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
     client, entry = _find_client(view.entries, wanted, request)
     name, vip, port = _parse_target(table, view.entries, request.target, client, entry)
-    ports = [port] if port else sorted({row.port for row in table.under(vip) if row.proto == TCP})
+    rows = table.under(vip_and_destination(client, vip)[0])
+    ports = [port] if port else sorted({row.port for row in rows if row.proto == TCP})
     if name is None and not ports:
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
     cookies = {row.cookie for row in live}
+    addresses = [LOOPBACK4, LOOPBACK6] if name == "localhost" else [vip]
+
+    def resolve_port(number: int) -> Row:
+        """Return the most useful answer, because a client tries each address of a name."""
+        answers = [_resolve_port(view, table, cookies, client, entry, address, number) for address in addresses]
+        return min(answers, key=lambda row: (row["error"] is not None, row["rule"] == _REASONS[NO_LISTENER]))
+
     return {
         "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or None,
         "vip": unpack(vip),
@@ -63,7 +73,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
             "vip": unpack(client.vip),
             "tags": [f"{key}={value}" for key, value in client.tags],
         },
-        "ports": [_resolve_port(view, table, cookies, client, entry, vip, port) for port in ports],
+        "ports": list(map(resolve_port, ports)),
     }
 
 
@@ -95,6 +105,8 @@ def _parse_target(
     port = int(digits or 0)
     with suppress(ValueError):
         return None, pack(host.removeprefix("[").removesuffix("]")), port
+    if host.lower().rstrip(".") == "localhost":
+        return "localhost", LOOPBACK4, port
     name = check_name(host)
     name = entry.options.linked(name) if entry else name
     candidates = matches(table, name, client, entry.container if entry else None)
@@ -154,6 +166,11 @@ def _resolve_port(
     if port == _DNS_PORT:
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
+    is_refused = isinstance(decision, Refuse) and caller.container is None
+    if is_refused and (to := MachinePorts(table).lookup(client, destination, port)):
+        route = host_loopback.decide(caller, entry.options.host_port if entry else (), to, access)
+        if route is not None:
+            return result | _describe_host_route(view, route.decision, to, client)
     if not isinstance(decision, cluster_ip.Translate):
         return result | _describe(view, decision, client, entry)
     service = decision.service
@@ -194,6 +211,17 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
         if verdict.line:
             rule += f", as {verdict.rule} allows"
     return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
+
+
+def _describe_host_route(view: View, decision: Decision, to: host_loopback.MachinePort, client: Identity) -> Row:
+    """Like `_describe`, for a port of localhost at which the client's own virtual IP has no listener."""
+    row = _describe(view, decision, client, None)
+    if not isinstance(decision, Direct):
+        return row
+    rule = "this machine's own localhost, as a host port"
+    if to.listener == host_loopback.NOBODY:
+        return row | {"rule": f"{rule}, but nothing listens there", "error": "ECONNREFUSED"}
+    return row | {"rule": rule + (f", as {decision.verdict.rule} allows" if decision.verdict.line else "")}
 
 
 def _is_killed_by_sigpipe(client: ProgramEntry | None) -> bool:

@@ -89,6 +89,7 @@ def handler_table(
     # These may be slow, so each runs in a process of its own, and returns its result.
     forked(requests.ManagePolicy, policy.answer)
     forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, cluster.membership_path))
+    forked(requests.ForgetPorts, apps.forget_ports)
     listing(requests.GetStatus, queries.status)
     listing(requests.ListServices, queries.services)
     listing(requests.ListMembers, queries.members)

@@ -134,6 +134,8 @@ class Programs:
         pid, container = containers.process_of(client, registration)
         if container and request.options.generator != SECCOMP:
             raise Refusal("containers can only use the seccomp generator: leave --generator out")
+        if container and request.options.host_port:
+            raise Refusal("a container cannot reach this machine's localhost: leave --host-port out")
         with closing(Table(self._run_dir.table)) as table:
             # A command in a container that has lost its name still gets that identity, so that health checks run.
             if denied := owners.denied_container(table, container, self._registry.attached()):

@@ -19,6 +19,7 @@ from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.trap import bound_ports, port_range
+from appswitch.trap.calls import host_loopback
 from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.sockets import temporary_option
@@ -55,6 +56,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             return
         raw = program.read(call, call.a1, length)
         if port := int.from_bytes(raw[2:4], "big"):
+            host_loopback.note_bind(worker, program, port)
             worker.listeners.drop_closed(program, port)
             if (reserved := worker.listeners.reserved_ports).is_held(program, port):
                 reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))

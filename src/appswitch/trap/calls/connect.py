@@ -34,7 +34,7 @@ from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import state_of
 from appswitch.table.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, End
 from appswitch.trap import bound_ports, link_local, memory, options
-from appswitch.trap.calls import detached_route, unknown_port, waiting
+from appswitch.trap.calls import detached_route, host_loopback, unknown_port, waiting
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
@@ -291,15 +291,15 @@ def _in_background(attempt: Attempt, destination: bytes, port: int) -> Backgroun
 
 
 def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
-    """Refuse, unless a listener is missing from the table: an unmanaged container's, or a new one on another host."""
+    """Refuse, unless a listener is not in the table: an unmanaged container's, another host's or the machine's."""
     if _engine_listens(attempt.program, destination, port):
         egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
     elif until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
         background, flow = _in_background(attempt, destination, port), attempt.flow(destination, port)
         on_found = partial(detached_route.resolve, background, attempt.started_at)
         unknown_port.wait(background, until, flow, attempt.started_at, on_found)
-    else:
-        _reject(attempt, destination, port, refusal)
+    elif (rejection := host_loopback.connect(attempt, destination, port, refusal)) is not None:
+        _reject(attempt, destination, port, rejection)
 
 
 def _reject(attempt: Attempt, destination: bytes, port: int, decision: Deny | Refuse) -> None:

@@ -20,7 +20,7 @@ from appswitch.table.ends import KINDS, REMOTE, End
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
-from appswitch.trap.tracing.sink import Sink
+from appswitch.linux.sink import Sink
 from appswitch.trap.worker import Worker
 
 #: Seconds between checks for interrupted calls, which the kernel does not report.

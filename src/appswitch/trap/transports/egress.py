@@ -32,14 +32,17 @@ from appswitch.trap.worker import Worker
 CONNECTED = select.EPOLLOUT | select.EPOLLERR
 _CLOSED_PORT = 0  # nothing can listen there
 
+Check = Callable[[_socket.socket, int], None]
 
-def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None:
-    """Start the connection on a new socket, install that in the caller, and answer when it is established or fails."""
+
+def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: Check | None = None) -> None:
+    """Start the connection on a new socket, install that in the caller, and answer when it is established or fails.
+
+    `check` gets the new socket and the errno of its connect(). If it raises, the caller's socket stays as it is.
+    """
     worker, program, call = attempt.worker, attempt.program, attempt.call
     source = program.identity.source_for(destination)
-    sees_real_address = program.engine is not None and (
-        program.engine.container.engine_first or is_loopback(destination)
-    )
+    sees_real_address = is_loopback(destination) or (program.engine is not None and program.engine.container.engine_first)
     attempt.check_unique(None if sees_real_address else source, destination, port)
     with nullcontext() if program.engine is None else program.engine.entered():
         address = _address(attempt.family, destination, port)
@@ -51,6 +54,8 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow) -> None
         apply_options(new, attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)
         code = raw_connect(new.fileno(), address)
+        if check is not None:
+            check(new, code)
         if nonblocking or code != errno.EINPROGRESS:
             attempt.record(flow.ended(code))
         if code not in (0, errno.EINPROGRESS):

@@ -1,4 +1,4 @@
-"""Writes the lines of a trace. A slow or missing reader never blocks the worker: lines are dropped instead."""
+"""Writes lines to a program's descriptor. A slow or missing reader never blocks: lines are dropped instead."""
 
 from __future__ import annotations
 

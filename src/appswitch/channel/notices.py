@@ -1,0 +1,52 @@
+"""The datagrams in which a switch sends a *notice*, one sentence about a part, to the runner of `appswitch app`.
+
+The runner listens at an abstract Unix address, which the switch can derive. Anybody can send there, so the runner
+accepts only root and its own user.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import struct
+from collections.abc import Iterator
+
+_CREDENTIALS = struct.Struct("iII")  # struct ucred
+_MAX_SIZE, _MAX_BATCH = 2048, 64
+
+
+def _address(run_dir: str, uid: int, copy_digest: str) -> str:
+    folder = os.stat(run_dir)
+    return f"\0appswitch-notices/{folder.st_dev}/{folder.st_ino}/{uid}/{copy_digest}"
+
+
+def _new_socket() -> socket.socket:
+    return socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+
+
+def send(run_dir: str, uid: int, copy_digest: str, pid: int, text: str) -> None:
+    """Send a notice about the program whose first process is `pid`. Raises OSError if the runner cannot take it."""
+    with _new_socket() as sock:
+        sock.sendto(f"{pid} {text}".encode(), _address(run_dir, uid, copy_digest))
+
+
+def listen(run_dir: str, copy_digest: str) -> socket.socket:
+    """Return the runner's socket. Raises OSError."""
+    with _new_socket() as sock:
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
+        sock.bind(_address(run_dir, os.geteuid(), copy_digest))
+        return sock.dup()
+
+
+def receive(sock: socket.socket) -> Iterator[tuple[int, str]]:
+    """Yield the pid and the text of the notices that have arrived."""
+    for _ in range(_MAX_BATCH):
+        try:
+            # The credentials fill the buffer, so no descriptor can be received.
+            data, ancillary, _, _ = sock.recvmsg(_MAX_SIZE, socket.CMSG_LEN(_CREDENTIALS.size), socket.MSG_DONTWAIT)
+        except OSError:
+            return
+        senders = [_CREDENTIALS.unpack(value)[1] for _, kind, value in ancillary if kind == socket.SCM_CREDENTIALS]
+        pid, _, text = data.partition(b" ")
+        if senders in ([0], [os.geteuid()]) and pid.isdigit():
+            yield int(pid), text.decode(errors="replace")

@@ -1,0 +1,88 @@
+"""Connects a program to the machine's localhost (`--host-port`), or explains why a connect to localhost is refused.
+
+`model.routing.host_loopback` decides. An `Attempt` is the trapped connect(), which has found no listener at the
+program's own virtual IP.
+"""
+
+from __future__ import annotations
+
+import _socket
+import errno
+from contextlib import suppress
+
+from appswitch.model import app_tags
+from appswitch.model.routing import host_loopback
+from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
+from appswitch.model.routing.results import Deny, GoOutside, Refuse
+from appswitch.model.routing.route import Caller
+from appswitch.peer.tcp import has_failed
+from appswitch.table.own_ports import BOUND, USED
+from appswitch.trap import notices
+from appswitch.trap.program import TrappedProgram
+from appswitch.trap.transports import egress
+from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.worker import Worker
+
+#: The maximum number of refused ports that are explained to one program's user.
+_MAX_NOTICES = 16
+
+
+class _NotReached(Exception):
+    """Raised before the program gets a socket whose connection has failed, or must not be used."""
+
+
+def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> Deny | Refuse | None:
+    """Connect to the machine's port and return None, or else return why the caller must reject the connect."""
+    worker, program = attempt.worker, attempt.program
+    if program.engine is not None or not (to := worker.machine_ports.lookup(program.identity, destination, port)):
+        return refusal
+    caller, access = Caller(program.identity, program.options.egress), worker.table.policy.access()
+    route = host_loopback.decide(caller, program.options.host_port, to, access, program.explained_ports)
+    if route is None:
+        return refusal
+    decision = route.decision
+    if isinstance(decision, GoOutside):
+        try:
+            _connect(attempt, to, decision)
+        except _NotReached:
+            return refusal
+        return None
+    assert isinstance(decision, Deny | Refuse)
+    is_new = port not in program.explained_ports and len(program.explained_ports) < _MAX_NOTICES
+    if route.is_notable and is_new and isinstance(decision, Refuse):
+        program.explained_ports.add(port)
+        notices.send(worker.table, program, host_loopback.refusal_notice(to, decision))
+    return decision
+
+
+def _connect(attempt: Attempt, to: MachinePort, decision: GoOutside) -> None:
+    worker, program = attempt.worker, attempt.program
+
+    def check(sock: _socket.socket, code: int) -> None:
+        """Look again, now that the handshake is over on loopback: a listener may have appeared since the decision."""
+        if code == errno.ECONNREFUSED or (code == errno.EINPROGRESS and to.listener == NOBODY and has_failed(sock)):
+            raise _NotReached
+        if worker.machine_ports.listener(to.address, to.port) == SWITCH:
+            raise _NotReached
+        use = worker.table.own_ports.get(program.identity, to.port)
+        if use is None:
+            with suppress(OSError):  # only the warning depends on it
+                use = worker.table.own_ports.add(program.identity, to.port, USED)
+        if use is not None and use.kind != USED:
+            raise _NotReached
+        worker.flows.audit_decision(decision, program.number, (to.address, to.port))
+
+    flow = attempt.flow(to.address, to.port)._replace(service=None).decided(decision)
+    egress.connect(attempt, to.address, to.port, flow, check)
+
+
+def note_bind(worker: Worker, program: TrappedProgram, port: int) -> None:
+    """Keep a TCP port that is about to be bound from leading to the machine, and warn if it did. Raises OSError."""
+    identity, own_ports = program.identity, worker.table.own_ports
+    if (use := own_ports.get(identity, port)) is None:
+        if not program.options.host_port and not app_tags.file_digests(identity.tags):
+            return  # its listener is recorded, which saves most programs a write here
+    elif use.kind != USED:
+        return
+    if (earlier := own_ports.add(identity, port, BOUND)) is not None and earlier.kind == USED:
+        notices.send(worker.table, program, host_loopback.takeover_warning(port, earlier.label, identity.label))
