@@ -33,10 +33,11 @@ class InstanceStatus(NamedTuple):
     failures: int = 0  # consecutive ones
     last_lines: Sequence[str] = ()  # the end of the output before the last failure
     stop_signal: int = signal.SIGTERM
+    hints: Sequence[str] = ()  # the switch's notices about the process that failed last
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> InstanceStatus:
-        return cls(*(row[field] for field in cls._fields))
+        return cls(**{field: row[field] for field in cls._fields if field in row})  # released runners send fewer
 
     @property
     def has_failed(self) -> bool:

@@ -31,6 +31,7 @@ class UnitSettings(NamedTuple):
     user: str | None = None  # for system units only, as is `group`
     group: str | None = None
     env_files: Sequence[str] = ()  # the values of --env-file
+    host_ports: str = ""  # the value of --host-ports
 
 
 def exported_from(text: str, name: str) -> str | None:
@@ -120,6 +121,7 @@ def _service_section(settings: UnitSettings) -> list[str]:
 
 def _exec_command(plan: Plan, part: Part, settings: UnitSettings) -> str:
     copy = ["--file", plan.file, "--as", plan.name, *(f"--env-file={name}" for name in settings.env_files)]
+    copy += ["--host-ports", settings.host_ports] if settings.host_ports else []
     return _command_line([*settings.command, "app", "exec", part.key, *settings.switch, *copy])
 
 

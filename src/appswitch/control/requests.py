@@ -74,7 +74,7 @@ class GetApp(ControlRequest, op="app"):
 
 
 class ForgetPorts(ControlRequest, op="forget_ports"):
-    """Forgets that the caller's application with the digest `file` has bound `ports`, and all ports but `parts`' own."""
+    """Forgets that the application with the digest `file` has bound `ports`, and what others than `parts` bound."""
 
     file: str
     parts: Sequence[str]

@@ -26,6 +26,7 @@ from appswitch.channel import codec, messages
 from appswitch.linux import priority, procfs, ptrace, signalfd
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
+from appswitch.linux.sink import Sink
 from appswitch.linux.storage import reserve
 from appswitch.model.containers.container import NOBODY
 from appswitch.model.node import LocalNode
@@ -52,7 +53,6 @@ from appswitch.trap.queue_export import QueueExport
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.touched_log import TouchedLog
 from appswitch.trap.tracing.generator import TracingGenerator
-from appswitch.linux.sink import Sink
 from appswitch.trap.transports import remote
 from appswitch.trap.worker import Worker
 

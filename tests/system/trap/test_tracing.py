@@ -10,11 +10,10 @@ from pathlib import Path
 
 import pytest
 
-from appswitch.linux import sockaddr
+from appswitch.linux import sink, sockaddr
 from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import pack
-from appswitch.linux import sink
 from appswitch.trap.tracing import formatting
 
 WEB = sockaddr.encode(socket.AF_INET, pack("100.64.1.2"), 80)

@@ -11,6 +11,7 @@ from typing import Any
 
 from appswitch.app.file import document
 from appswitch.app.file.document import EXTERNAL, INCLUDE, ONCE, RUN, AppEntry, AppFile, FileError, format_value
+from appswitch.model import host_ports
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.policy.document.positions import Positions
 from appswitch.model.program_spec import FIELDS, Repeated
@@ -86,6 +87,8 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
             app_file.ip = text
         case "strict", bool(strict):
             app_file.strict = strict
+        case "host-ports" | "host_ports" | "host-port", _:
+            app_file.host_ports = _convert(key, lambda given: host_ports.parse(_to_strings(given)), value)
         case "env", _:
             app_file.env = _convert("env", _to_environment, value)
         case "env-file" | "env_file", _:
@@ -101,13 +104,14 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
         case _ if key in _PART_KEYS:
             raise ValueError(f"{key} belongs to a part: put it below a table such as [web]")
         case _:
-            raise ValueError(_unknown_key_message(key, ("name", "ip", "strict", "env", "env-file")))
+            raise ValueError(_unknown_key_message(key, ("name", "ip", "strict", "env", "env-file", "host-ports")))
 
 
 def _parse_entry(path: str, name: str, line: int, table: dict[str, Any], lines: dict[str, int]) -> AppEntry:
     entry, values = AppEntry(name, line, RUN), {}
     for raw_key, value in table.items():
         key = "tag" if raw_key == "tags" else raw_key.replace("_", "-")
+        key = "host-port" if key == "host-ports" else key
         if key in values:
             raise FileError(path, lines[raw_key], f"{key} is already set at line {entry.lines[key]}: keep one")
         if key not in _PART_KEYS:

@@ -79,6 +79,7 @@ class AppFile:
     name: str | None = None
     ip: str | None = None
     strict: bool = False
+    host_ports: tuple[int, ...] = ()
     env: dict[str, str] = field(default_factory=dict)
     env_files: list[str] | None = None  # None stands for .env, if that exists
     lines: dict[str, int] = field(default_factory=dict)

@@ -154,6 +154,14 @@ def _worktree_warning(folder: Path) -> str | None:
     return env_files.missing_in_worktree(folder, worktree[2].parent / folder.relative_to(worktree[0]))
 
 
+def repository(folder: Path) -> Path:
+    """Return the git directory that all worktrees of the folder's repository share, or else the folder."""
+    if worktree := _linked_worktree(folder):
+        return worktree[2]
+    git_dirs = (root / ".git" for root in (folder, *folder.parents))
+    return next((git_dir.resolve() for git_dir in git_dirs if os.path.isdir(git_dir)), folder)
+
+
 def _first_line(path: Path) -> str:
     with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
         return os.fsdecode(file.readline(8192)).strip()

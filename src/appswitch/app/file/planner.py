@@ -27,7 +27,7 @@ from appswitch.app.file.document import (
     format_value,
 )
 from appswitch.app.plan import TRANSPORT_OPTION, Part, Plan, digest, identity_options, link_options
-from appswitch.model import app_tags
+from appswitch.model import app_tags, host_ports
 from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
@@ -62,10 +62,17 @@ class _Scope(NamedTuple):
     env: dict[str, str]
     links: dict[str, str]
     outside_targets: list[str] | None  # what it may connect to outside itself; None unless an including file is strict
+    outer_host_ports: tuple[int, ...] = ()
 
     @property
     def entries(self) -> dict[str, AppEntry]:
         return self.source.document.entries
+
+    @property
+    def host_ports(self) -> list[str]:
+        """The values of `--host-port` for all its parts."""
+        ports = host_ports.union(self.outer_host_ports, self.source.document.host_ports)
+        return [host_ports.show(ports)] if ports else []
 
     def host_of(self, entry: AppEntry) -> str:
         return entry.host_below(self.host)
@@ -95,6 +102,7 @@ class Planner:
         options = [*identity_options(root.host, self._digest), f"--tag={app_tags.PART}={root.host}/{COMMAND_PART}"]
         options += [f"--ip={source.document.ip}"] if source.document.ip else []
         options += link_options(self._links(root))
+        options += [f"--host-port={ports}" for ports in root.host_ports]
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
         return Plan(root.host, self._file, parts, source.dotenv | source.document.env, [*options, TRANSPORT_OPTION])
 
@@ -139,6 +147,8 @@ class Planner:
         if entry.kind == EXTERNAL and host in self._copy_hosts.values():
             raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
+        if scope.host_ports:
+            options["host-port"] = [*scope.host_ports, *options.get("host-port", ())]
         if host == scope.host and document.ip:
             options["ip"] = [document.ip]
         if entry.kind != EXTERNAL:
@@ -185,7 +195,16 @@ def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
         targets += [] if scope.source.document.strict else scope.outside_targets or []
     links = scope.links | {other.name: scope.host_of(other) for other in dependencies if other.kind != ONCE}
     source, prefix = scope.source.included[entry.name], f"{scope.prefix}{entry.name}/"
-    return _Scope(source, scope.host_of(entry), prefix, needs, entry.env | scope.env, links, targets)
+    return _Scope(
+        source,
+        scope.host_of(entry),
+        prefix,
+        needs,
+        entry.env | scope.env,
+        links,
+        targets,
+        host_ports.parse(scope.host_ports),
+    )
 
 
 def _hosts(scope: _Scope) -> Iterator[str]:

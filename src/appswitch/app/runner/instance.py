@@ -137,6 +137,8 @@ class PartInstance:
     opened: dict[int, bool] = field(default_factory=dict)  # with `opens_any`: whether each port tried could be opened
     output: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_LAST_LINES))
     last_lines: tuple[str, ...] = ()
+    notices: list[str] = field(default_factory=list)  # from the switch, about the current process
+    hints: tuple[str, ...] = ()
 
     @property
     def name(self) -> str:
@@ -160,6 +162,7 @@ class PartInstance:
             failures=self.failures,
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,
+            hints=self.hints,
         )
 
 

@@ -20,7 +20,7 @@ from appswitch.app.logs import LogLine
 from appswitch.app.plan import MANAGED_OPTION, Plan
 from appswitch.app.process_tree import STEP_INTERVAL, STOP_TIMEOUT
 from appswitch.app.readiness import FIRST_EPHEMERAL_PORT, Observation, ObservedProgram
-from appswitch.app.runner import rules
+from appswitch.app.runner import notices, rules
 from appswitch.app.runner.instance import PartInstance, PartProcess
 from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.stopper import Stopper, StopRequest
@@ -37,6 +37,8 @@ _MAX_LAUNCHING = 16
 #: Seconds after a start until a part that is not ready is reported, and for which its ports are watched.
 _SLOW_START_TIME, _PORT_WATCH_TIME = 5.0, 30.0
 _FILES_PER_INSTANCE = 5
+#: The number of the switch's notices that a failure report repeats.
+_MAX_HINTS = 4
 
 
 class Runner:
@@ -55,6 +57,7 @@ class Runner:
         self._warned: set[object] = set()
         #: True if `reconcile` must be called now, regardless of its deadline.
         self.is_dirty = False
+        notices.watch(loop, run_dir, plan.digest, self._on_notice)
 
     # requests ---------------------------------------------------------------------------------------
 
@@ -270,6 +273,7 @@ class Runner:
         part = instance.part
         instance.activity, instance.slow_start_reported, instance.opened = None, False, {}
         instance.output.clear()
+        instance.notices.clear()
         try:
             instance.child = PartProcess(
                 self._loop,
@@ -299,6 +303,7 @@ class Runner:
         text = f"{state}: {detail}" if detail else state
         if state in (status.FAILED, status.RESTARTING):
             instance.last_lines = tuple(instance.output)
+            instance.hints = tuple(instance.notices)
             instance.failures += 1
         if state == status.RESTARTING:
             delay = rules.restart_delay(instance.failures)
@@ -344,6 +349,12 @@ class Runner:
 
     def _report(self, key: str, name: str, text: str) -> None:
         self._log(key, [LogLine(time.time(), name, text, is_note=True)])
+
+    def _on_notice(self, pid: int, text: str) -> None:
+        for instance in self._all_instances():
+            if instance.child and instance.child.pid == pid:
+                instance.notices = [*instance.notices, text][-_MAX_HINTS:]
+                self._report(instance.part.key, instance.name, text)
 
     def _on_lines(self, instance: PartInstance, texts: list[str]) -> None:
         instance.output.extend(texts)

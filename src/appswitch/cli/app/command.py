@@ -25,13 +25,13 @@ class _Subcommand(NamedTuple):
 
 
 _SUBCOMMANDS = {
-    "up": _Subcommand(start.up, ("--env-file", "--detach", "--only", "--timeout")),
+    "up": _Subcommand(start.up, ("--env-file", "--detach", "--host-ports", "--only", "--timeout")),
     "down": _Subcommand(stop.down, ("--timeout",)),
     "restart": _Subcommand(start.restart, ("--env-file", "--timeout")),
     "logs": _Subcommand(view.show_logs, ("--follow", "--tail")),
     "ps": _Subcommand(view.ps, ("--all", "--output"), takes_args=False),
-    "run": _Subcommand(start.run, ("--env-file", "--timeout"), failure_code=125),
-    "exec": _Subcommand(units.exec_part, ("--env-file", "--instance", "--marker"), failure_code=125),
+    "run": _Subcommand(start.run, ("--env-file", "--host-ports", "--timeout"), failure_code=125),
+    "exec": _Subcommand(units.exec_part, ("--env-file", "--host-ports", "--instance", "--marker"), failure_code=125),
     "check": _Subcommand(view.check, ("--env-file", "--output"), takes_args=False),
     "export": _Subcommand(units.export, ("--env-file", "--only", "--to", "--user")),
 }
@@ -69,6 +69,12 @@ COMMAND = Command(
     (
         Option("--detach", "", "up: return when all parts are ready, and leave them running", short="-d"),
         Option("--only", "", "up, export: only the named parts; the others run on other hosts"),
+        Option(
+            "--host-ports",
+            "PORTS",
+            "up, run, exec: TCP ports of this machine's localhost to reach: 5432,6379, all or none; up remembers them",
+            many=True,
+        ),
         Option("--timeout", "TIME", "timeout for the parts to be ready (default: 5m); down: to exit (default: 10s)"),
         Option("--follow", "", "logs: keep printing new lines", short="-f"),
         Option("--tail", "N", "logs: only the last N lines of each part", short="-n"),

@@ -13,8 +13,10 @@ from pathlib import Path
 
 from appswitch.app import session, state
 from appswitch.app.file import document, env_files, loader
+from appswitch.app.host_ports import in_use
 from appswitch.app.plan import Plan
 from appswitch.app.state import CopyRecord, StateDir
+from appswitch.cli.app import host_ports
 from appswitch.cli.main import print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.cli.run import find_or_start_switch
@@ -22,6 +24,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.launch import confine
+from appswitch.model.capabilities import HOST_PORTS
 from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
@@ -59,7 +62,8 @@ def _load(values: Values, file: Path, name: str) -> Plan:
         for path in files:
             if _INHERITED_FILE.match(str(path)) or not (os.path.exists(path) or env_files.is_optional(path)):
                 raise SwitchError(f"{name} was started with --env-file {path}, which is gone: give --env-file again")
-    return loader.load(file, name, environment(), loader.LoadOptions(files, warn, print_stderr))
+    plan = loader.load(file, name, environment(), loader.LoadOptions(files, warn, print_stderr))
+    return host_ports.apply(values, plan)
 
 
 def chosen_env_files(values: Values) -> list[Path] | None:
@@ -162,7 +166,8 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
     running = (copy for copy, record in known_copies(values) if record.digest == plan.digest and copy.has_runner())
     option = next((copy.run_dir.path for copy in running), values.one("--run-dir"))
     with find_or_start_switch(option) as switch:
-        client.require(switch.run_dir, {"`appswitch app`": "apps"})
+        needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
+        client.require(switch.run_dir, needed)
         return switch.run_dir
 
 

@@ -43,6 +43,7 @@ class Printer:
                 heading = "Its last lines:" if row.last_lines else "It wrote nothing."
                 self.write(f"appswitch: {row.name} {outcome}{detail}. {heading}\n")
                 self.lines(LogLine(0, row.name, text) for text in row.last_lines)
+                self.write("".join(f"appswitch: {row.name}: {logs.clean(hint)}\n" for hint in row.hints))
 
     def write(self, text: str) -> None:
         data = memoryview(text.encode(self._encoding, errors="backslashreplace"))

@@ -19,7 +19,7 @@ from appswitch.app.plan import APP_VARIABLE
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import stop
+from appswitch.cli.app import host_ports, stop
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.cli.main import print_status, print_stderr, warn
@@ -45,6 +45,7 @@ def up(values: Values, args: list[str]) -> int:
         distributed=distributed,
         env_files=app_copy.chosen_env_files(values),
     )
+    host_ports.prepare_up(values, plan, request.state.run_dir)
     if values.flag("--detach"):
         return _start_detached(request, timeout)
     return _start_attached(request, all_parts=not args)

@@ -22,6 +22,7 @@ from appswitch.app.readiness import Observation
 from appswitch.app.runner import rules
 from appswitch.app.state import StateDir
 from appswitch.cli.app import copy as app_copy
+from appswitch.cli.app import host_ports
 from appswitch.cli.autostart import own_command
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.options import UsageError, Values
@@ -29,6 +30,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import storage
+from appswitch.model.host_ports import show as show_ports
 from appswitch.text.number import whole
 
 _MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
@@ -45,6 +47,8 @@ def export(values: Values, args: list[str]) -> int:
     if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
     plan, settings = app_copy.load(values), _unit_settings(values)
+    if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
+        settings = settings._replace(host_ports=show_ports(ports))
     units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), settings)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))

@@ -13,7 +13,7 @@ from contextlib import suppress
 from appswitch.model import app_tags
 from appswitch.model.routing import host_loopback
 from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
-from appswitch.model.routing.results import Deny, GoOutside, Refuse
+from appswitch.model.routing.results import Deny, Direct, Refuse
 from appswitch.model.routing.route import Caller
 from appswitch.peer.tcp import has_failed
 from appswitch.table.own_ports import BOUND, USED
@@ -41,7 +41,7 @@ def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) ->
     if route is None:
         return refusal
     decision = route.decision
-    if isinstance(decision, GoOutside):
+    if isinstance(decision, Direct):
         try:
             _connect(attempt, to, decision)
         except _NotReached:
@@ -55,7 +55,7 @@ def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) ->
     return decision
 
 
-def _connect(attempt: Attempt, to: MachinePort, decision: GoOutside) -> None:
+def _connect(attempt: Attempt, to: MachinePort, decision: Direct) -> None:
     worker, program = attempt.worker, attempt.program
 
     def check(sock: _socket.socket, code: int) -> None:

@@ -11,6 +11,7 @@ from dataclasses import dataclass
 from appswitch.linux import procmem, sockaddr
 from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
+from appswitch.linux.sink import Sink
 from appswitch.linux.view import view
 from appswitch.model.address import show
 from appswitch.model.identity import vip_behind
@@ -20,7 +21,6 @@ from appswitch.table.ends import KINDS, REMOTE, End
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
-from appswitch.linux.sink import Sink
 from appswitch.trap.worker import Worker
 
 #: Seconds between checks for interrupted calls, which the kernel does not report.

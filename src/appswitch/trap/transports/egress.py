@@ -42,7 +42,8 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
     """
     worker, program, call = attempt.worker, attempt.program, attempt.call
     source = program.identity.source_for(destination)
-    sees_real_address = is_loopback(destination) or (program.engine is not None and program.engine.container.engine_first)
+    is_engine_first = program.engine is not None and program.engine.container.engine_first
+    sees_real_address = is_engine_first or is_loopback(destination)
     attempt.check_unique(None if sees_real_address else source, destination, port)
     with nullcontext() if program.engine is None else program.engine.entered():
         address = _address(attempt.family, destination, port)

@@ -1,0 +1,70 @@
+"""The option `--host-ports` of `appswitch app`, which lets parts reach ports of the machine's own localhost.
+
+A part is one entry of the application file, and a copy is one running instance of that file.
+"""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from appswitch.app.host_ports import RememberedPorts, added, in_use
+from appswitch.app.plan import Plan
+from appswitch.app.state import StateDir
+from appswitch.cli.main import print_stderr, warn
+from appswitch.cli.options import UsageError, Values
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import ForgetPorts
+from appswitch.model import host_ports
+from appswitch.model.host_ports import HostPorts
+
+FLAG = "--host-ports"
+
+
+def chosen(values: Values, plan: Plan) -> HostPorts:
+    """Return the ports of the option, or else the remembered ones."""
+    if (given := _given(values)) is not None:
+        return given
+    try:
+        return RememberedPorts(plan.file, os.environ).read()
+    except SwitchError as error:
+        warn(str(error))
+        return ()
+
+
+def apply(values: Values, plan: Plan) -> Plan:
+    return added(plan, chosen(values, plan))
+
+
+def prepare_up(values: Values, plan: Plan, run_dir: RunDir) -> None:
+    """Remember the option and list the ports in use. Raises SwitchError.
+
+    If the copy is down, it gives up the ports that the option names, and those of parts that its file no longer has.
+    """
+    remembered, given = RememberedPorts(plan.file, os.environ), _given(values)
+    if given is not None:
+        remembered.write(given)
+    if not StateDir(run_dir, plan.name, os.environ).has_runner():
+        labels = [part.label for part in plan.parts.values()]
+        with suppress(client.Unsupported):  # a released switch remembers no ports
+            client.request(run_dir, ForgetPorts(file=plan.digest, parts=labels, ports=list(given or ())))
+    if ports := in_use(plan):
+        origin = ""
+        with suppress(SwitchError):  # `chosen` has reported it
+            if saved := remembered.read():
+                which = "" if saved == ports else f"{_listed(saved)} "
+                origin = f" ({which}remembered until `{FLAG} none`)"
+        print_stderr(f"host ports, on this machine's own localhost: {_listed(ports)}{origin}")
+
+
+def _listed(ports: HostPorts) -> str:
+    return host_ports.show(ports).replace(",", ", ")
+
+
+def _given(values: Values) -> HostPorts | None:
+    try:
+        return host_ports.parse(values.all(FLAG)) if values.flag(FLAG) else None
+    except ValueError as error:
+        raise UsageError(f"{FLAG} {error}") from None
