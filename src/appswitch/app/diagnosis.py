@@ -25,6 +25,7 @@ def diagnose_instance(row: InstanceStatus, copy_digest: str, observation: Observ
     if observation is None or program is None:
         reason = "the switch is down" if observation is None else "it has lost its switch"
         return row._replace(state=status.DISCONNECTED, detail=f"{reason}: use `appswitch app up`", urls=[])
+    row = row._replace(urls=[program.link(url) for url in row.urls])
     if program.denial:
         return row._replace(state=DENIED, detail=program.denial, urls=[])
     if program.health == UNHEALTHY:

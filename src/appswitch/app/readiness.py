@@ -15,6 +15,7 @@ from appswitch.app.plan import Part, Plan
 from appswitch.control import client
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import GetApp
+from appswitch.model.link_names import SUFFIX, with_host
 from appswitch.model.states import HEALTHY, UP
 
 #: The kernel may have chosen any port from this one up.
@@ -35,6 +36,14 @@ class ObservedProgram(NamedTuple):
     health: str | None
     health_reason: str | None
     denial: str | None = None  # says which of its claims the policy reserves for others
+    # Older switches send none of these.
+    link_host: str | None = None
+    localhost: list[int] | None = None  # the ports of the host that lead to it without a link's name
+    port_warnings: list[str] | None = None  # about its ports of `expose` that other copies have
+
+    def link(self, url: str) -> str:
+        """Correct one of its links: it has the full name if another program has the label, or the switch is older."""
+        return with_host(url, self.link_host or f"{self.name}{SUFFIX}")
 
 
 class ObservedListener(NamedTuple):
@@ -58,6 +67,8 @@ class Observation(NamedTuple):
     listeners: tuple[ObservedListener, ...] = ()
     hosts: dict[str, list[str]] = {}  # the hosts that run each name, where "" is this host
     stopped: tuple[int, ...] = ()  # the numbers of the programs that `appswitch stop` has ended
+    focused: bool = False
+    taken: tuple[tuple[int, str], ...] = ()  # the ports of the host that the focus could not give it, and why
 
     def listeners_of(self, program: ObservedProgram) -> list[ObservedListener]:
         return [listener for listener in self.listeners if not listener.host and listener.program == program.number]
@@ -69,12 +80,15 @@ class Observation(NamedTuple):
 def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Observation:
     """Ask the switch about a copy and about `names`. Raises SwitchError if it does not answer."""
     reply = client.request(run_dir, GetApp(file=copy_digest, names=sorted(set(names))))["result"]
+    focus = reply.get("focus", {})
     return Observation(
         reply["cluster"],
         tuple(ObservedProgram(*map(row.get, ObservedProgram._fields)) for row in reply["programs"]),
         tuple(ObservedListener(*map(row.get, ObservedListener._fields)) for row in reply["services"]),
         reply["hosts"],
         tuple(reply["stopped"]),
+        focus.get("focused", False),
+        tuple((port, why) for port, why in focus.get("taken", ())),
     )
 
 

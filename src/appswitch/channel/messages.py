@@ -114,6 +114,12 @@ class Tagged(Message, op="tagged"):
     request: int
 
 
+class Synchronized(Message, op="synchronized"):
+    """Answers the `Synchronize` with this `request` ID."""
+
+    request: int
+
+
 class NodeApplied(Message, op="node"):
     """The sender now uses the address and keys of the last `SetNode`."""
 
@@ -158,6 +164,19 @@ class OpenPorts(Message, op="open_ports"):
     number: int
     places: list[PublishedSocket]
     ports: list[Fd]  # one listening socket for each of `places`
+
+
+class ClosePorts(Message, op="close_ports"):
+    """Takes published ports from an attached program."""
+
+    number: int
+    places: list[PublishedSocket]
+
+
+class Synchronize(Message, op="synchronize"):
+    """Asks a worker to answer `Synchronized`, which shows that it has handled all earlier messages."""
+
+    request: int
 
 
 class ReleaseListener(Message, op="release_listener"):

@@ -176,6 +176,19 @@ class OpenPort(ControlRequest, op="open"):
     port: Annotated[int, (1, 65535)]
 
 
+class SetFocus(ControlRequest, op="focus"):
+    """Focuses the caller's application with the digest `file`. With `forward`, all its TCP ports reach the host."""
+
+    file: str
+    forward: bool = True
+
+
+class ReserveNames(ControlRequest, op="reserve_names"):
+    """Lists the names of the caller's stopped applications, so that no link treats them as subdomains of another."""
+
+    names: Sequence[str]
+
+
 # Requests of the launcher, a C version of `appswitch run` (native/launcher/requests.c). It sends each byte of a string
 # as one character.
 

@@ -20,6 +20,8 @@ FILE = "app.file"
 #: Marks a program that `app up` started, and that `app down` therefore stops.
 MANAGED = "app.managed"
 KEYS = (PART, NEEDS, FILE, MANAGED)
+#: The process name of a runner, which is the parent of the programs that `app up` starts.
+RUNNER = "appswitch-app"
 
 PART_NAME = re.compile(r"(?!-)[a-z0-9_-]{1,63}(?<!-)")
 

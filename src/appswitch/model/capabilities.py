@@ -8,7 +8,7 @@ OWNERS = "owners"
 HOST_PORTS = "host-ports"
 #: The kernel generator traps bind(), and has other BPF maps than in 0.3.0.
 KERNEL_BIND = "kernel-bind"
-CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", HOST_PORTS, OWNERS, KERNEL_BIND)
+CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", "focus", HOST_PORTS, OWNERS, KERNEL_BIND)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Container, Mapping, Sequence
 
 SUFFIX = ".localhost"
 #: The maximum length of a DNS label (RFC 1035), and the length of the digest that ends a shortened one.
@@ -30,3 +31,39 @@ def link_host(name: str) -> str:
 def link_url(name: str, port: int) -> str:
     """Return the link to a port that a program has opened, such as `http://fix-shop.localhost:5173`."""
     return f"http://{link_host(name)}" + ("" if port == 80 else f":{port}")
+
+
+def with_host(url: str, host: str) -> str:
+    """Return a link with another host."""
+    return re.sub(r"(?<=^http://)[^:/]+", host, url)
+
+
+def assign_labels(names: Sequence[str], previous: Mapping[str, str]) -> dict[str, str]:
+    """Map each label to one of the running `names`: the one that equals it, its previous owner, or the first."""
+    labels: dict[str, str] = {}
+    for name in names:
+        label = link_label(name)
+        if name == label or label not in labels or (previous.get(label) == name and labels[label] != label):
+            labels[label] = name
+    return labels
+
+
+def assigned_host(name: str, labels: Mapping[str, str]) -> str:
+    """Return the host that leads to a program. It is the full name if another program has the label."""
+    return link_host(name) if labels.get(link_label(name), name) == name else name + SUFFIX
+
+
+def name_for(host: str, opened: Container[str], labels: Mapping[str, str], reserved: Container[str]) -> str | None:
+    """Return the name that a Host header selects, or None.
+
+    A host selects one of the `opened` names in full, or any name by its label, or else whatever its parent domain
+    selects. A host whose label is `reserved` is the name of a program, perhaps a stopped one, and never a subdomain.
+    """
+    name = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""
+    while name:
+        if name in opened:
+            return name
+        if name in labels or link_label(name) in reserved:
+            return labels.get(name)
+        name = name.partition(".")[2]
+    return None

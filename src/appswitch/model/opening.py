@@ -11,7 +11,6 @@ from typing import NamedTuple
 from appswitch.model.address import is_any, is_loopback, is_v4, loopback_like
 from appswitch.model.exposure import BY_HOST, PublishedSocket
 from appswitch.model.identity import Refusal
-from appswitch.model.link_names import link_host
 from appswitch.model.service import TCP, Service
 from appswitch.text.number import whole
 
@@ -37,11 +36,11 @@ class Opening(NamedTuple):
 
 
 class Url(NamedTuple):
-    name: str
+    host: str
     host_port: int
 
     def __str__(self) -> str:
-        return f"http://{link_host(self.name)}:{self.host_port}"
+        return f"http://{self.host}:{self.host_port}"
 
 
 def parse(text: str) -> Opening:

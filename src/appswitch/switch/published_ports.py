@@ -15,13 +15,15 @@ import errno
 import os
 import select
 import socket
-from collections.abc import Iterable
+from collections.abc import Container, Iterable, Mapping
 
 from appswitch.linux import ports
 from appswitch.model import publication
-from appswitch.model.exposure import LISTEN_WARNING_DELAY, PublishedSocket, unserved_port_warning
+from appswitch.model.exposure import LISTEN_WARNING_DELAY, Exposure, PublishedSocket, unserved_port_warning
+from appswitch.model.focus import FocusState
 from appswitch.model.identity import Refusal
-from appswitch.model.opening import Url
+from appswitch.model.link_names import assigned_host
+from appswitch.model.opening import Opening, Url
 from appswitch.model.service import TCP, Service
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import gateways
@@ -36,13 +38,59 @@ def conflicting_programs(entry: ProgramEntry, entries: Iterable[ProgramEntry]) -
     return [other for other in others if any(place.overlaps(taken) for place in wanted for taken in other.places)]
 
 
-def _wanted(entry: ProgramEntry) -> list[list[PublishedSocket]]:
+def _wanted(entry: ProgramEntry, without: Container[Exposure] = ()) -> list[list[PublishedSocket]]:
     """Return the addresses that each `--expose` and `--open` option of a program needs."""
-    return [item.places() for item in entry.options.expose] + [item.places() for item in entry.options.open]
+    exposed = [item.places() for item in entry.options.expose if item not in without]
+    return exposed + [item.places() for item in entry.options.open]
 
 
-def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]) -> list[PublishedSocket | Url]:
-    """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others."""
+def missing_exposures(entry: ProgramEntry) -> list[Exposure]:
+    """Return the ports of `--expose` that a program runs without."""
+    return [item for item in entry.options.expose if item.places()[0] not in entry.places]
+
+
+def withheld(entry: ProgramEntry, focus: FocusState, entries: Iterable[ProgramEntry]) -> dict[Exposure, str]:
+    """Return the ports of `--expose` that a program leaves to other copies of applications, each with a warning."""
+    if (key := entry.copy) is None:
+        return {}
+    entries, warnings = list(entries), {}
+    for item in missing_exposures(entry):
+        rival, holder = focus.rival(key, item.places()), other_copy_at(entry, item.places(), entries)
+        start = f"port {item.host_port} of this host"
+        if holder and (holder.identity.uid != key[0] or holder.opens(item.host_port)):
+            warnings[item] = f"{start} is taken by {holder.identity.label}: this copy gets it when that one stops"
+        elif name := rival.name if rival else holder and holder.identity.name:
+            warnings[item] = f"{start} leads to {name}: `appswitch app focus` moves it to this copy"
+    return warnings
+
+
+def other_copy_at(
+    entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry]
+) -> ProgramEntry | None:
+    """For a program of an application, return one of another running application that holds one of these places."""
+    others = (other for other in entries if entry.copy and other.copy not in (None, entry.copy))
+    return next((other for other in others if _holds_any(other, places)), None)
+
+
+def _holds_any(entry: ProgramEntry, places: list[PublishedSocket]) -> bool:
+    return any(place.overlaps(taken) for place in places for taken in entry.places)
+
+
+def why_unavailable(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[ProgramEntry]) -> str:
+    """Explain briefly why `add` has refused these places."""
+    if entry.identity.uid != 0 and places[0].host_port < ports.first_unprivileged():
+        return "it requires root"
+    holder = next((other for other in entries if _holds_any(other, places)), None)
+    return f"it is taken by {holder.identity.label if holder else 'another program of this host'}"
+
+
+def leading_to(
+    entry: ProgramEntry | None, row: Service, rows: Iterable[Service], labels: Mapping[str, str]
+) -> list[PublishedSocket | Url]:
+    """Return the host addresses and URLs that lead to one of a program's listeners. `rows` includes its others.
+
+    `labels` has the owners of the labels in links.
+    """
     if entry is None or not entry.places or row.remote or row.proto != TCP:
         return []
     listeners = [row]
@@ -51,7 +99,8 @@ def leading_to(entry: ProgramEntry | None, row: Service, rows: Iterable[Service]
     opened = [item for item in entry.options.open if item.is_for(row) and item.places()[0] in entry.places]
     return [
         *(place for place in entry.places if row in place.select(listeners)),
-        *(Url(entry.identity.name or "", item.host_port) for item in opened),
+        *(place for place in entry.forwarded_places if Opening(place.host_port, place.host_port).is_for(row)),
+        *(Url(assigned_host(entry.identity.name or "", labels), item.host_port) for item in opened),
     ]
 
 
@@ -78,7 +127,8 @@ def has_exited(entry: ProgramEntry) -> bool:
 
 def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | None:
     """Return a message if a program still does not listen on a published port some time after its start, or None."""
-    if (entry.options.expose or entry.options.open) and not entry.places:
+    # A part of an application gets its ports of `--expose` when they are free, or with the focus.
+    if (entry.options.open or (entry.options.expose and not entry.copy)) and not entry.places:
         return "its published ports were not available when this switch adopted it: free them, and restart it"
     if now - entry.since < LISTEN_WARNING_DELAY:
         return None
@@ -89,12 +139,12 @@ def problem(entry: ProgramEntry, rows: Iterable[Service], now: float) -> str | N
     return unserved_port_warning(entry.options.expose, own_rows)
 
 
-def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int) -> None:
-    """Reserve all ports for the user `uid`, in `places` and `fds["ports"]`. Raises Refusal, and then reserves none."""
+def reserve(entry: ProgramEntry, entries: Iterable[ProgramEntry], uid: int, without: Container[Exposure] = ()) -> None:
+    """Reserve its ports for the user `uid`, in `places` and `fds["ports"]`. Raises Refusal, and then reserves none."""
     entries = list(entries)
     entry.fds["ports"] = []
     try:
-        for places in _wanted(entry):
+        for places in _wanted(entry, without):
             add(entry, places, entries, uid)
     except Refusal:
         for fd in release(entry, entries):
@@ -136,6 +186,13 @@ def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0)
     return fds
 
 
+def release_some(entry: ProgramEntry, places: Container[PublishedSocket], entries: Iterable[ProgramEntry]) -> list[int]:
+    """Like `release`, for the given places."""
+    held = sorted(zip(entry.places, entry.fds["ports"], strict=True), key=lambda pair: pair[0] in places)
+    entry.places, entry.fds["ports"] = [place for place, _ in held], [fd for _, fd in held]
+    return release(entry, entries, keep=sum(place not in places for place in entry.places))
+
+
 def _shared(place: PublishedSocket, entry: ProgramEntry, others: list[ProgramEntry]) -> int | None:
     """Return a copy of another instance's socket for this port, or None. Raises Refusal if another service has it."""
     for other in others:
@@ -154,6 +211,11 @@ def _shared(place: PublishedSocket, entry: ProgramEntry, others: list[ProgramEnt
 def _conflict_error(place: PublishedSocket, taken: PublishedSocket, other: ProgramEntry) -> Refusal:
     holder = f"{other.identity.label} (program {other.number}, at {taken})"
     use = f"opened with --open, by {holder}" if taken.by_host else f"published, for port {taken.port} of {holder}"
+    if taken in other.forwarded_places:
+        return Refusal(
+            f"port {place.host_port} of this host is forwarded to {other.identity.label}: choose another, or end "
+            f"that with `appswitch app focus --no-forward {other.identity.name}`"
+        )
     remedy = "choose another with --open HOSTPORT:PORT" if place.by_host else "choose another"
     return Refusal(f"port {place.host_port} of this host is already {use}: {remedy}, or stop that program")
 

@@ -12,11 +12,12 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
-from appswitch.model import app_tags, publication
+from appswitch.model import app_tags, focus, publication
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import Container
-from appswitch.model.exposure import PublishedSocket
+from appswitch.model.exposure import Exposure, PublishedSocket
 from appswitch.model.identity import Claim, Identity, Refusal
+from appswitch.model.opening import Opening
 from appswitch.model.publication import GatewayPort, Publication
 from appswitch.model.virtual_ip import assign, derived_vip, is_shared, resolver_address
 from appswitch.switch.fd_store import FdStore, StoredItem, with_prefix
@@ -73,6 +74,24 @@ class ProgramEntry:
     def listener(self) -> int:
         """Its seccomp listener, or the socket to its tracer."""
         return self.fds["listener"][0]
+
+    @property
+    def copy(self) -> focus.CopyKey | None:
+        """The running application that it belongs to, if any."""
+        return None if self.container else focus.key_of(self.identity.uid, self.identity.tags)
+
+    @property
+    def forwarded_places(self) -> list[PublishedSocket]:
+        """The places that it has only because its application is focused."""
+        return [place for place in self.places if place.by_host and not self.opens(place.host_port)]
+
+    @property
+    def declared_ports(self) -> list[Exposure | Opening]:
+        """The ports of this host that its options ask for."""
+        return [*self.options.expose, *self.options.open]
+
+    def opens(self, host_port: int) -> bool:
+        return any(item.host_port == host_port for item in self.options.open)
 
     def document(self) -> dict[str, Any]:
         """Return everything except the descriptors themselves, for the next supervisor."""

@@ -442,6 +442,16 @@ class Table:
         with self._storage.transaction() as txn:
             txn.put(b"epoch", pack(epoch), db=self._meta)
 
+    def focus(self) -> dict[str, Any] | None:
+        """Return the document of this host's `model.focus.FocusState`, or None if there is none."""
+        with self._env.begin() as txn:
+            value = txn.get(b"focus", db=self._meta)
+        return None if value is None else dict(unpack(value))
+
+    def set_focus(self, document: dict[str, Any]) -> None:
+        with self._storage.transaction() as txn:
+            txn.put(b"focus", pack(document), db=self._meta)
+
     def vip_of(self, name: str) -> bytes | None:
         with self._env.begin() as txn:
             return self._claims.vip_of(name, txn)

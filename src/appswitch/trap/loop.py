@@ -29,6 +29,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sink import Sink
 from appswitch.linux.storage import reserve
 from appswitch.model.containers.container import NOBODY
+from appswitch.model.exposure import PublishedSocket
 from appswitch.model.node import LocalNode
 from appswitch.model.wait_budget import WaitBudget
 from appswitch.table.counters import Counters
@@ -199,10 +200,16 @@ class WorkerLoop:
                     self._stop_receiving(program)
                     self._detach_soon(program)
             case messages.OpenPorts(number, places, ports):
-                for endpoint, fd in zip(places, ports, strict=True):
-                    self._opened.add(number, endpoint, fd)
-                if number not in self._worker.programs:  # it has exited meanwhile
-                    self._opened.forget(number)
+                if program := self._worker.programs.get(number):
+                    self._open_ports(program, dict(zip(places, ports, strict=True)))
+                else:  # it has exited meanwhile
+                    for fd in ports:
+                        os.close(fd)
+            case messages.ClosePorts(number, places):
+                self._opened.forget(number, places)
+                self._published.withdraw(self._worker, number, places)
+            case messages.Synchronize(request):
+                self._supervisor.send(messages.Synchronized(request))
             case messages.SetTags(number, tags, request):
                 if (program := self._worker.programs.get(number)) is not None:
                     self._worker.retag(program, tags)
@@ -259,9 +266,12 @@ class WorkerLoop:
         return (KernelGenerator if options.generator == KERNEL else SeccompGenerator)(message.listener)
 
     def _start_serving(self, program: TrappedProgram, message: messages.AttachProgram) -> None:
-        """Start a program's health checks, and accept on its ports: those of `--open` (`by_host`), and the others."""
+        """Start a program's health checks, and accept on its ports of the host."""
         self._monitor.attach(program, -1 if message.runner is None else message.runner)
-        ports = dict(zip(message.places, message.ports, strict=True))
+        self._open_ports(program, dict(zip(message.places, message.ports, strict=True)))
+
+    def _open_ports(self, program: TrappedProgram, ports: dict[PublishedSocket, int]) -> None:
+        """Take ownership of ports of the host: opened or forwarded ones (`by_host`), and those of `--expose`."""
         for endpoint in [endpoint for endpoint in ports if endpoint.by_host]:
             self._opened.add(program.number, endpoint, ports.pop(endpoint))
         self._published.publish(self._worker, program, ports)

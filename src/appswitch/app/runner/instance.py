@@ -16,6 +16,7 @@ from dataclasses import dataclass, field
 from appswitch.app import logs, status
 from appswitch.app.plan import Part
 from appswitch.app.process_tree import ProcessTree
+from appswitch.app.readiness import ObservedProgram
 from appswitch.app.runner.rules import CpuActivity
 from appswitch.app.status import InstanceStatus
 from appswitch.linux import program_processes
@@ -139,6 +140,7 @@ class PartInstance:
     last_lines: tuple[str, ...] = ()
     notices: list[str] = field(default_factory=list)  # from the switch, about the current process
     hints: tuple[str, ...] = ()
+    observed: ObservedProgram | None = None  # what the switch last said about its process
 
     @property
     def name(self) -> str:
@@ -148,6 +150,7 @@ class PartInstance:
         """Return the instance's status. `stopping` is its previous process, if that is still being stopped."""
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
+        urls = [link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
         return InstanceStatus(
             key=part.key,
             name=self.name,
@@ -158,7 +161,7 @@ class PartInstance:
             pid=child.pid if child else None,
             process=child.key if child else None,
             namespace=child.tree.namespace if child else 0,
-            urls=[link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else [],
+            urls=list(map(self.observed.link, urls)) if self.observed else urls,
             failures=self.failures,
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,

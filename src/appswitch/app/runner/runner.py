@@ -159,7 +159,7 @@ class Runner:
         programs = {program.pid: program for program in self._observation.own_programs(self.plan.digest)}
         for instance in self._all_instances():
             if (child := instance.child) and (program := programs.get(child.pid)):
-                child.program = program.number
+                child.program, instance.observed = program.number, program
                 if not child.tree.namespace:
                     child.tree.pin(program.namespace, [child.pid])
                 if child.exit_code is None:
@@ -185,6 +185,8 @@ class Runner:
                 where = f"port {', '.join(map(str, ports))}"
             self._set_state(instance, status.READY, "", f"ready, at {where}" if where else "ready")
             self._warn_of_udp(instance, program)
+            for warning in program.port_warnings or ():
+                self._report(part.key, instance.name, f"warning: {warning}")
             return
         instance.detail = f"waiting for it {pending}"
         if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:

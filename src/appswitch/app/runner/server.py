@@ -29,6 +29,7 @@ from appswitch.app.state import CopyRecord, StateDir
 from appswitch.control import wire
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
+from appswitch.model import app_tags
 from appswitch.switch import processes
 
 
@@ -47,10 +48,10 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
             with open(os.devnull, "r+b") as null:
                 for source, target in ((null, 0), (null, 1), (log, 2)):
                     os.dup2(source.fileno(), target)
-            processes.fork("appswitch-app", serve, inherited_fds, lambda: None)
+            processes.fork(app_tags.RUNNER, serve, inherited_fds, lambda: None)
 
         inherited_fds = [lock, listener.fileno(), runner_end.fileno(), log.fileno()]
-        intermediate_pid = processes.fork("appswitch-app", detach, inherited_fds, client_end.close)
+        intermediate_pid = processes.fork(app_tags.RUNNER, detach, inherited_fds, client_end.close)
         with suppress(ChildProcessError):  # the caller ignores SIGCHLD
             os.waitpid(intermediate_pid, 0)
     return client_end

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import NamedTuple
 
-from appswitch.cli.app import start, stop, units, view
+from appswitch.cli.app import focus, start, stop, units, view
 from appswitch.cli.app.output import OutputClosed
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, Option, UsageError, Values, suggestion
@@ -30,6 +30,7 @@ _SUBCOMMANDS = {
     "restart": _Subcommand(start.restart, ("--env-file", "--timeout")),
     "logs": _Subcommand(view.show_logs, ("--follow", "--tail")),
     "ps": _Subcommand(view.ps, ("--all", "--output"), takes_args=False),
+    "focus": _Subcommand(focus.focus, ("--no-forward", "--output")),
     "run": _Subcommand(start.run, ("--env-file", "--host-ports", "--timeout"), failure_code=125),
     "exec": _Subcommand(units.exec_part, ("--env-file", "--host-ports", "--instance", "--marker"), failure_code=125),
     "check": _Subcommand(view.check, ("--env-file", "--output"), takes_args=False),
@@ -64,7 +65,7 @@ def main(values: Values) -> int:
 
 COMMAND = Command(
     "app",
-    "up | down | restart | logs | ps | run | exec | check | export",
+    "up | down | restart | logs | ps | focus | run | exec | check | export",
     "Run the application that app.toml or a Procfile describes. Each copy has its own localhost.",
     (
         Option("--detach", "", "up: return when all parts are ready, and leave them running", short="-d"),
@@ -79,6 +80,7 @@ COMMAND = Command(
         Option("--follow", "", "logs: keep printing new lines", short="-f"),
         Option("--tail", "N", "logs: only the last N lines of each part", short="-n"),
         Option("--all", "", "ps: all your copies of all applications", short="-a"),
+        Option("--no-forward", "", "focus: only for the ports of `open` and `expose`; ends an earlier forwarding"),
         Option("--instance", "N", "exec: the instance's number (default: 1)"),
         Option("--marker", "", "exec: used by exported units to announce that the part is ready"),
         Option("--to", "DIR", "export: where to write the units (default: systemd's folder)"),
@@ -96,6 +98,7 @@ COMMAND = Command(
     restart [PART]...    read the file again, and restart them
     logs [PART]...       print their output
     ps                   list the parts, their states, ports and links
+    focus [NAME]         lead this machine's localhost to this copy, at all its TCP ports
     run -- CMD...        run a command inside the application
     exec PART [-- CMD]   become one part, for a debugger or a unit
     check                check the file, and list its parts
@@ -116,8 +119,8 @@ If the application is down, `run` starts it for as long as the command runs.
 
 Exit code 1: a part has failed or is not ready in time. `run` and `exec` exit as their command does, or with 125.
 
-JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links}]; check: [{app, part, name, kind, instances,
-needs, links, folder, command}].""",
+JSON: ps: [{app, folder, part, name, state, detail, pid, ports, links, focused, localhost}]; focus: [{app, port, name,
+problem}]; check: [{app, part, name, kind, instances, needs, links, folder, command}].""",
     takes_args=True,
     starts_command=lambda args: (args[0], len(args)) in (("run", 2), ("exec", 3)),
 )

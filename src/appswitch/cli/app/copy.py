@@ -9,6 +9,7 @@ from __future__ import annotations
 import os
 import re
 from collections.abc import Iterable
+from contextlib import suppress
 from pathlib import Path
 
 from appswitch.app import session, state
@@ -23,8 +24,10 @@ from appswitch.cli.run import find_or_start_switch
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.control.requests import ReserveNames
 from appswitch.launch import confine
 from appswitch.model.capabilities import HOST_PORTS
+from appswitch.model.focus import MAX_REMEMBERED
 from appswitch.model.identity import Refusal, check_name
 
 #: Matches the paths that mean something only to one command, such as those of a shell's `<(…)`.
@@ -168,7 +171,18 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
     with find_or_start_switch(option) as switch:
         needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
         client.require(switch.run_dir, needed)
+        _reserve_names(switch.run_dir)
         return switch.run_dir
+
+
+def _reserve_names(run_dir: RunDir) -> None:
+    """Send the names of earlier copies to the switch, or a new one would treat `fix.shop` as a subdomain of `shop`."""
+    records = [record for _, record in state.copies(run_dir, os.environ)]
+    labels = [*(record.name for record in records), *(row.label for record in records for row in record.parts)]
+    names = {label.partition("/")[0] for label in labels}  # "shop" of "shop/api"
+    if subdomains := sorted(name for name in names if "." in name):
+        with suppress(client.Unsupported, client.Refused):  # an older switch has no subdomains
+            client.request(run_dir, ReserveNames(names=subdomains[:MAX_REMEMBERED]))
 
 
 def _single_name(names: list[str]) -> str:

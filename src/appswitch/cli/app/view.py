@@ -18,6 +18,7 @@ from appswitch.app.session import Session
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
+from appswitch.cli.app.focus import warn_of_taken_ports
 from appswitch.cli.app.output import Printer
 from appswitch.cli.main import print_stderr
 from appswitch.cli.options import UsageError, Values
@@ -31,7 +32,7 @@ _LINES_PER_WRITE = 500
 
 def ps(values: Values, _: list[str]) -> int:
     """List the parts of the selected copy, or with --all of every running copy."""
-    columns = ["part", "state", "pid", "ports", "links", "detail"]
+    columns = ["part", "state", "pid", "ports", "focus", "links", "detail"]
     if values.flag("--all"):
         copies = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
         columns = ["app", *columns[:-1], "folder"]
@@ -43,7 +44,14 @@ def ps(values: Values, _: list[str]) -> int:
             return print_stderr("no application is running")
         [(_copy, record)] = copies
         return print_stderr(app_copy.not_running_message(values, record))
+    if values.one("--output") != "json":
+        rows = [row | {"focus": _focus_cell(row)} for row in rows]
     return _report_columns(values, rows, columns)
+
+
+def _focus_cell(row: Row) -> str:
+    """Return the ports of the host's localhost that lead to a part, or else whether its copy is focused."""
+    return f"localhost:{','.join(map(str, row['localhost']))}" if row["localhost"] else "yes" if row["focused"] else ""
 
 
 def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
@@ -59,10 +67,12 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
         running_names = {program.name for program in observed.own_programs(record.digest) if program.name}
         if missing := running_names - observed.hosts.keys():
             observed = readiness.observe(copy.run_dir, record.digest, {*observed.hosts, *missing})
-    ports = {}
+    ports, localhost = {}, {}
     if observed:
         for program in observed.own_programs(record.digest):
             ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
+            localhost[program.pid] = program.localhost
+        warn_of_taken_ports(record.name, observed)
     return [
         {
             "app": record.name,
@@ -74,6 +84,8 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
             "pid": row.pid,
             "ports": ports.get(row.pid or 0, []),
             "links": row.urls,
+            "focused": bool(observed and observed.focused),
+            "localhost": localhost.get(row.pid or 0) or [],
         }
         for row in diagnosis.diagnose_copy(record, observed, has_runner=copy.has_runner())
     ]

@@ -86,7 +86,7 @@ class _Sweep:
         self._warn_of_queued_requests(end for end in queued if end.program in self._entries)
         # A second, wider pass finds the sockets that moved during the first, and those of programs newer than the view.
         for everywhere in (False, True):
-            for sock in cut_sockets.program_sockets(self._view, everywhere=everywhere):
+            for sock in cut_sockets.program_sockets(self._view.entries, everywhere=everywhere):
                 if end := ends.get(cookie_of(sock)):
                     self._visit(end, sock, queued=False)
             existing = cut_sockets.open_cookies(self._view)
@@ -123,7 +123,7 @@ class _Sweep:
             for row in self._table.services(proto=TCP)
             if row.cookie in lengths and row.program in self._entries
         }
-        for sock in cut_sockets.program_sockets(self._view) if rows else ():
+        for sock in cut_sockets.program_sockets(self._view.entries) if rows else ():
             if row := rows.pop(cookie_of(sock), None):
                 entry = self._entries[row.program]
                 queue = queue_export.fetch(self._view.run_dir.state, entry.worker, sock.fileno(), lengths[row.cookie])

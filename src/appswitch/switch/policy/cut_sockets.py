@@ -14,6 +14,7 @@ from contextlib import suppress
 from appswitch.linux import libc, namespace, pidfd, procfs, program_processes, sock_diag, sockaddr
 from appswitch.peer.tcp import has_failed
 from appswitch.switch.queries.view import View, for_each_diag_socket
+from appswitch.switch.registry import ProgramEntry
 from appswitch.table.ends import End, read_ends
 
 Address = tuple[bytes, int]
@@ -27,10 +28,10 @@ def recorded_ends(view: View) -> list[End]:
     return [end for path in glob.glob(f"{glob.escape(view.run_dir.state)}/ends-*") for end in read_ends(path)]
 
 
-def program_sockets(view: View, *, everywhere: bool = False) -> Iterator[socket.socket]:
+def program_sockets(entries: Iterable[ProgramEntry], *, everywhere: bool = False) -> Iterator[socket.socket]:
     """Yield a short-lived copy of each socket of the programs, or with `everywhere` of any other network namespace."""
     namespaces = set()
-    for entry in view.entries:
+    for entry in entries:
         with suppress(OSError):
             namespaces.add(namespace.of_socket(entry.diags.queries))
     processes = program_processes.scan()

@@ -29,7 +29,7 @@ def close_lost_connections(view: View, removed: Collection[bytes]) -> None:
     with closing(Table(view.run_dir.table, readonly=True)) as table:
         lost = {end.cookie for end in ends if _is_lost(table, programs[end.program], end, removed)}
     count = 0
-    for sock in cut_sockets.program_sockets(view) if lost else ():
+    for sock in cut_sockets.program_sockets(view.entries) if lost else ():
         if (cookie := cookie_of(sock)) in lost and cut_sockets.is_open(sock):
             lost.remove(cookie)
             with suppress(OSError):  # the connection has closed in the meantime

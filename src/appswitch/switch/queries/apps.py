@@ -11,8 +11,11 @@ from appswitch.control.requests import ForgetPorts, GetApp
 from appswitch.control.validation import malformed
 from appswitch.linux import namespace, sock_diag
 from appswitch.model import app_tags
+from appswitch.model.focus import FocusState
+from appswitch.model.link_names import assigned_host
 from appswitch.model.service import PROTOCOLS, UDP
 from appswitch.model.states import CHECK
+from appswitch.switch import published_ports
 from appswitch.switch.policy import owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.switch.registry import ProgramEntry
@@ -29,10 +32,12 @@ def application(view: View, table: Table, request: GetApp) -> Row:
     rows = [row for vip in set(vips.values()) for row in table.under(vip)]
     with sock_diag.open_socket() as netlink:
         listening = sock_diag.unix_listeners(netlink) if rows else {}
+    focus = FocusState.from_document(table.focus())
     return {
         "cluster": view.cluster is not None,
         "programs": [
-            _program_row(table, entry)
+            _program_row(table, entry, focus)
+            | {"port_warnings": list(published_ports.withheld(entry, focus, view.entries).values())}
             for entry in view.entries
             if entry.identity.name in vips or (app_tags.FILE, request.file) in entry.identity.tags
         ],
@@ -55,6 +60,7 @@ def application(view: View, table: Table, request: GetApp) -> Row:
             for name, vip in vips.items()
         },
         "stopped": list(view.stopped),
+        "focus": _focus_row(focus, view.caller_uid, request.file),
     }
 
 
@@ -64,7 +70,20 @@ def forget_ports(view: View, request: ForgetPorts) -> None:
         table.own_ports.forget(request.file, view.caller_uid, set(request.parts), set(request.ports))
 
 
-def _program_row(table: Table, entry: ProgramEntry) -> Row:
+def _focus_row(focus: FocusState, uid: int, file: str) -> Row:
+    """Describe whether the caller's application is focused, and which ports of the host it could not get."""
+    copy = focus.find((uid, file))
+    return {"focused": bool(copy and focus.is_focused(copy)), "taken": sorted(copy.taken.items()) if copy else []}
+
+
+def _localhost_ports(entry: ProgramEntry, focus: FocusState) -> list[int]:
+    """Return the ports of the host that lead to a program without a link's name."""
+    if (key := entry.copy) is None:
+        return []
+    return sorted({place.host_port for place in entry.places if not place.by_host or not focus.rival(key, [place])})
+
+
+def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
     identity, tags, network_namespace = entry.identity, dict(entry.identity.tags), 0
     with suppress(OSError):
         network_namespace = namespace.of_socket(entry.diags.queries)
@@ -82,4 +101,6 @@ def _program_row(table: Table, entry: ProgramEntry) -> Row:
         "health": health and health.state,
         "health_reason": health and health.detail,
         "denial": denial and denial.rule,
+        "link_host": identity.name and assigned_host(identity.name, focus.labels),
+        "localhost": _localhost_ports(entry, focus),
     }

@@ -16,9 +16,9 @@ from appswitch.switch.queries.view import Row, View, for_each_diag_socket
 from appswitch.switch.registry import ProgramEntry
 
 
-def at_port(view: View, services: list[Service], port: int) -> list[Row]:
+def at_port(view: View, services: list[Service], port: int, labels: dict[str, str]) -> list[Row]:
     """Return a row for each process that listens on `port`, or whose service is published on that port of the host."""
-    matching = _select(services, view.entries, port)
+    matching = _select(services, view.entries, port, labels)
     with sock_diag.open_socket() as netlink:
         inodes = sock_diag.unix_listener_inodes(netlink)  # by socket cookie
     udp_programs = {entry.number: entry for row, entry, _ in matching if row.proto == UDP}
@@ -48,14 +48,14 @@ def at_port(view: View, services: list[Service], port: int) -> list[Row]:
 
 
 def _select(
-    services: list[Service], entries: list[ProgramEntry], port: int
+    services: list[Service], entries: list[ProgramEntry], port: int, labels: dict[str, str]
 ) -> list[tuple[Service, ProgramEntry, list[PublishedSocket | Url]]]:
     """Return the services that match `port`, each with its program and the endpoints where it is published."""
     programs = {entry.number: entry for entry in entries}
     matching = []
     for row in sorted(services, key=lambda row: (row.port, row.proto, row.since)):
         if (entry := programs.get(row.program)) is not None:
-            endpoints = published_ports.leading_to(entry, row, services)
+            endpoints = published_ports.leading_to(entry, row, services, labels)
             if port in (row.port, *(endpoint.host_port for endpoint in endpoints)):
                 matching.append((row, entry, endpoints))
     return matching

@@ -19,6 +19,7 @@ from appswitch.linux import features, namespace, procfs, program_cgroup, sock_di
 from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.containers import engine_tags
+from appswitch.model.focus import FocusState
 from appswitch.model.identity import Tags
 from appswitch.model.service import PROTOCOLS, UDP, Service
 from appswitch.model.states import DENIED, UP
@@ -117,6 +118,7 @@ def services(view: View, table: Table) -> list[Row]:
             return {"state": DENIED, "state_reason": denial}
         return {"state": row.state, "state_reason": None if row.state == UP else table.marks.reason(row)}
 
+    labels = FocusState.from_document(table.focus()).labels
     return [
         {
             "name": row.name,
@@ -139,7 +141,7 @@ def services(view: View, table: Table) -> list[Row]:
             "uid": row.uid,
             "gateways": gateways.rows_for_service(row),
             "published": [
-                str(endpoint) for endpoint in published_ports.leading_to(entries.get(row.program), row, rows)
+                str(endpoint) for endpoint in published_ports.leading_to(entries.get(row.program), row, rows, labels)
             ],
         }
         for row in rows
@@ -196,7 +198,7 @@ def ps(view: View, table: Table, request: ListPrograms) -> list[Row]:
         return connections_with_peer_parts(view, table)
     rows = live_services(table)
     if request.port is not None:
-        return port_owners.at_port(view, rows, request.port)
+        return port_owners.at_port(view, rows, request.port, FocusState.from_document(table.focus()).labels)
     program_rows = programs(view, rows)
     for row, entry in zip(program_rows, view.entries, strict=True):
         if problem := published_ports.problem(entry, rows, time.time()):

@@ -151,8 +151,10 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
         # Only an explicit setting changes a program's egress, because a plain `run` may have started this switch.
         if not entry.chose_egress and "egress" in settings.options:
             entry.options = replace(entry.options, egress=settings.egress)
+        taken = [item for item in entry.options.expose if published_ports.other_copy_at(entry, item.places(), entries)]
         try:
-            published_ports.reserve(entry, entries, os.geteuid())  # permission for its ports was checked at its start
+            # Permission for its ports was checked at its start.
+            published_ports.reserve(entry, entries, os.geteuid(), without=taken)
         except Refusal as refusal:
             log.error("%s is adopted without its published ports: %s", entry.identity.label, refusal)
         item = entry.stored_item()

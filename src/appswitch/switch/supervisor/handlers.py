@@ -76,6 +76,8 @@ def handler_table(
     on(requests.Drain, draining.handle)
     on(requests.ChangeTags, programs.tagging.handle)
     on(requests.OpenPort, programs.open_requests.handle)
+    on(requests.SetFocus, programs.focus.handle)
+    on(requests.ReserveNames, programs.focus.reserve_names)
     on(requests.SyncSettings, partial(_sync_settings, context, cluster))
     on(requests.ServeMetrics, api.add_metrics)
     on(requests.StopSwitch, shutdown.down)

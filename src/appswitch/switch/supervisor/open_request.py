@@ -21,11 +21,12 @@ from appswitch.table.store import Table
 
 @dataclass(eq=False, repr=False)
 class OpenRequests:
-    """`save` stores a program's entry for the next supervisor, and `remove` removes programs that have exited."""
+    """`save` stores an entry for the next supervisor, `remove` removes exited programs, and `on_opened` comes last."""
 
     _context: SupervisorContext
     _save: Callable[[ProgramEntry], None]
     _remove: Callable[[list[ProgramEntry]], None]
+    _on_opened: Callable[[], None]
 
     def handle(self, client: ControlClient, request: OpenPort) -> None:
         """Open the port. Raises SwitchError or Refusal, and changes nothing, if that is not possible."""
@@ -47,13 +48,15 @@ class OpenRequests:
         """Bind the port's host addresses (`places`), record them, and pass the sockets to the worker process."""
         context, entries = self._context, self._context.registry.entries.values()
         options = replace(entry.options, open=opening.check([*entry.options.open, wanted]))
-        if not set(wanted.places()).isdisjoint(entry.places):
+        is_held = not set(wanted.places()).isdisjoint(entry.places)  # it may have been forwarded so far
+        if is_held and options == entry.options:
             return  # it is already open
         conflicts = published_ports.conflicting_programs(replace(entry, options=options), entries)
         if ended := [other for other in conflicts if other is not entry and published_ports.has_exited(other)]:
             self._remove(ended)
         held_count = len(entry.places)
-        published_ports.add(entry, wanted.places(), entries, uid)
+        if not is_held:
+            published_ports.add(entry, wanted.places(), entries, uid)
         try:
             with closing(Table(context.run_dir.table)) as table:
                 table.put_program(entry.number, replace(entry, options=options).record())
@@ -64,3 +67,4 @@ class OpenRequests:
         self._save(entry)
         added = messages.OpenPorts(entry.number, entry.places[held_count:], entry.fds["ports"][held_count:])
         context.children.send(context.roles.workers[entry.worker], added, entry.number)
+        self._on_opened()

@@ -21,6 +21,7 @@ from appswitch.channel.codec import Message
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import AttachDescriptors, RegisterProgram
 from appswitch.linux import systemd_units
+from appswitch.model import app_tags
 from appswitch.model.address import unpack
 from appswitch.model.identity import Refusal
 from appswitch.model.policy.groups import group_typo_warnings
@@ -36,6 +37,7 @@ from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.device_closer import DeviceCloser
+from appswitch.switch.supervisor.focus import Focus
 from appswitch.switch.supervisor.isolation import Isolation
 from appswitch.switch.supervisor.open_request import OpenRequests
 from appswitch.switch.supervisor.orphanage import Orphanage
@@ -77,7 +79,8 @@ class Programs:
         self.tagging = Tagging(context, self.kernel, self._save, lambda entries: self.sandboxes.retagged(entries))
         self.sandboxes: SandboxTracker = SandboxTracker(context, self.tagging, self._save)
         self.ownership = Ownership(context)
-        self.open_requests = OpenRequests(context, self._save, self._remove)
+        self.focus = Focus(context, self._save)
+        self.open_requests = OpenRequests(context, self._save, self._remove, self.focus.update)
         self._device_closer = DeviceCloser(context.loop, context.forks)
         #: Exited programs that are waiting to be removed.
         self._exited: deque[ProgramEntry] = deque()
@@ -144,7 +147,7 @@ class Programs:
                 entry = self._claim(table, request, uid, pid)
             entry.container = container
             warnings = [] if denied else self._complete(table, entry, client.uid)
-        self._reserve_ports(entry, client.uid)
+        warnings += self._reserve_ports(entry, client.uid)
         client.entry = entry
         self.pool.sample_load()
         self._keeper.put("numbers", {"next": entry.number + 1})
@@ -190,13 +193,16 @@ class Programs:
             self._registry.release(entry.number)
             raise
 
-    def _reserve_ports(self, entry: ProgramEntry, uid: int) -> None:
-        """Reserve the host ports that it publishes. Raises Refusal, and releases its identity, if one is taken."""
+    def _reserve_ports(self, entry: ProgramEntry, uid: int) -> list[str]:
+        """Reserve its host ports, and return warnings. Raises Refusal, and releases its identity, if one is taken."""
         try:
             for other in published_ports.conflicting_programs(entry, self._registry.entries.values()):
                 if published_ports.has_exited(other):
                     self._remove([other])  # the kernel's notification has not arrived yet
-            published_ports.reserve(entry, self._registry.entries.values(), uid)
+            withheld = self.focus.withheld(entry)
+            published_ports.reserve(entry, self._registry.entries.values(), uid, without=withheld)
+            # An application's runner reports them itself, even if it does not show the program's output.
+            return [] if app_tags.MANAGED in dict(entry.identity.tags) else list(withheld.values())
         except Refusal:
             self._registry.release(entry.number)
             raise
@@ -248,6 +254,7 @@ class Programs:
             self.kernel.when_compiled(partial(self.starting.on_attached, entry.number, "compiler"))
         self._attach_to_relay(entry)
         self._attach_to_worker(entry, again=False)
+        self.focus.on_change([entry])
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
 
     def _on_traced(self, number: int, refusal: str | None) -> None:
@@ -309,6 +316,7 @@ class Programs:
         try:
             if not self._shutdown.stop_if_run_dir_lost():
                 self._delete_rows()
+                self.focus.on_change(ended)
         finally:
             for entry in ended:
                 self._keeper.drop(f"program/{entry.number}")
@@ -398,6 +406,8 @@ class Programs:
                 self.starting.on_attached(number, "relay" if child is self._relay else "worker")
             case messages.ClaimListeners(number) if entry := self._registry.entries.get(number):
                 self.takeovers.on_claim(entry)
+            case messages.Synchronized(request):
+                self.focus.barrier.on_answer(child, request)
             case messages.Compiled(request):
                 self.kernel.on_compiled(request)
             case messages.Keep(key, fds, number) if entry := self._registry.entries.get(number):

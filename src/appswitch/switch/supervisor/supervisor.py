@@ -141,6 +141,7 @@ class Supervisor:
             # Before the programs' rows, or pods would leave their network for a moment.
             Component(resume=self._node_agent.resume),
             Component(create=self._adopt_programs, resume=programs.sync_table),
+            Component(start=programs.focus.open),
             Component(start=programs.kernel.start_if_wanted),
             Component(start=partial(self._gateway.start, is_gateway_host=settings.gateway.wanted)),
             Component(start=self._draining.start_stopping),

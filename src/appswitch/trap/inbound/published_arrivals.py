@@ -16,7 +16,7 @@ import contextlib
 import logging
 import os
 import socket
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, field
 from functools import partial
 from socket import SO_REUSEADDR, SOL_SOCKET
@@ -96,6 +96,14 @@ class PublishedPorts:
             if published.programs == {program.number}:
                 self._close(worker, published)
             published.programs.discard(program.number)
+
+    def withdraw(self, worker: Worker, number: int, endpoints: Collection[PublishedSocket]) -> None:
+        """Release ports of the host that a running program has lost to another."""
+        for published in list(self._ports.values()):
+            if number in published.programs and published.endpoint in endpoints and not published.engine_program:
+                published.programs.discard(number)
+                if not published.programs:
+                    self._close(worker, published)
 
     def held(self) -> Iterator[tuple[int, Service, Note]]:
         """Yield the connections that wait for queue space."""

@@ -1,0 +1,92 @@
+"""Finds the programs behind an opened or forwarded port of the host, by a link's name or by the focus."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import NamedTuple
+
+from appswitch.model import app_tags, focus, link_names
+from appswitch.model.address import pack
+from appswitch.model.focus import CopyKey, FocusState, RankedCopy
+from appswitch.model.opening import Opening, Url
+from appswitch.model.service import Service
+from appswitch.model.states import OPEN
+from appswitch.table.store import Table
+
+
+class _Target(NamedTuple):
+    program: int
+    vip: bytes
+    copy: CopyKey | None
+    opening: Opening
+
+
+class OpenedService(NamedTuple):
+    """The programs of one name behind a port. There are none while the focused copy's part is down."""
+
+    name: str
+    targets: list[_Target]
+
+
+class OpenedTargets:
+    """A view of the service table, which is cached until the table changes."""
+
+    def __init__(self, table: Table) -> None:
+        self._table, self._version = table, -1
+        #: The programs of all workers by host port and name: those that opened it, and those that it is forwarded to.
+        self._opened: dict[int, dict[str, list[_Target]]] = {}
+        self._forwarded: dict[int, dict[str, list[_Target]]] = {}
+        self._winners: dict[tuple[int, int], RankedCopy] = {}
+        self._labels: dict[str, str] = {}
+        self._reserved: set[str] = set()
+
+    def _refresh(self) -> None:
+        if (version := self._table.version()) == self._version:
+            return
+        state = FocusState.from_document(self._table.focus())
+        self._opened, self._forwarded, self._version = {}, {}, version
+        self._winners, self._labels = state.winners(), state.labels
+        self._reserved = {link_names.link_label(name) for names in state.known.values() for name in names}
+        for number, record in self._table.programs().items():
+            name, key = record["name"], focus.key_of(record["uid"], app_tags.pairs(record["tags"]))
+            ports = copy.forwarded if key and (copy := state.find(key)) else {}
+            openings = [(self._opened, Opening(*item)) for item in record["options"].get("open", ())]
+            openings += [(self._forwarded, Opening(port, port)) for port in ports if ports[port] == name]
+            for index, opening in openings:
+                targets = index.setdefault(opening.host_port, {}).setdefault(name, [])
+                targets.append(_Target(number, pack(record["vip"]), key, opening))
+
+    def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
+        """Return what a link's host leads to. A forwarded port serves only the client whose `user` owns it."""
+        self._refresh()
+        opened, forwarded = self._opened.get(host_port, {}), self._forwarded.get(host_port, {})
+        name = link_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
+        targets = opened.get(name) or [each for each in forwarded.get(name, ()) if each.copy and each.copy[0] == user()]
+        return OpenedService(name, targets) if targets else None
+
+    def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
+        """Return what plain `localhost` leads to for a user, who only ever reaches their own copies."""
+        self._refresh()
+        if uid is None or (copy := self._winners.get((uid, host_port))) is None:
+            return None
+        for index in (self._opened, self._forwarded):
+            for name, targets in sorted(index.get(host_port, {}).items(), key=lambda item: (len(item[0]), item[0])):
+                if own := [target for target in targets if target.copy == copy.key]:
+                    return OpenedService(name, own)
+        return OpenedService(copy.name, [])
+
+    def urls(self, host_port: int) -> list[Url]:
+        """Return the links of the programs that have opened a port."""
+        self._refresh()
+        return [
+            Url(link_names.assigned_host(name, self._labels), host_port) for name in self._opened.get(host_port, ())
+        ]
+
+    def listeners(self, service: OpenedService) -> list[Service]:
+        openings = {target.program: target.opening for target in service.targets}
+        return [
+            row
+            for vip, port in sorted({(target.vip, target.opening.port) for target in service.targets})
+            for row in self._table.lookup(vip, port)[0]
+            if not row.remote and row.state in OPEN and row.program in openings and openings[row.program].is_for(row)
+        ]
