@@ -1,6 +1,7 @@
 """`run --open`: programs share a port of the host's loopback, and the Host header chooses among them."""
 
 import json
+import re
 import select
 import socket
 import time
@@ -120,10 +121,11 @@ def test_the_host_header_chooses_the_program(shared: Switch, actor: Start, port:
     assert urls[0] in shared.cli("inspect", "fix.shop")
     wait_until(lambda: "fix.shop" in shared.cli("flows"), lambda: "a flow")
 
-    for host in ("other.shop.localhost", "localhost", "127.0.0.1", f"[::1]:{port}"):
+    assert (get(port, "fix-shop"), get(port, "acme.fix-shop"), get(port, "a.b.fix.shop")) == ("fix",) * 3
+    for host in ("other.localhost", "localhost", "127.0.0.1", f"[::1]:{port}"):  # these programs are no application
         response = exchange(port, request(host))
-        assert (code(response), response.splitlines()[-2:]) == (404, urls)
-        assert "Content-Type: text/plain" in response
+        assert (code(response), re.findall('href="(.*?)"', response)) == (404, urls)
+        assert "Content-Type: text/html" in response
         assert "X-Content-Type-Options: nosniff" in response
     for host in ("shop", "shop.localhost.example", "shoplocalhost"):
         response = exchange(port, request(host))
@@ -133,7 +135,7 @@ def test_the_host_header_chooses_the_program(shared: Switch, actor: Start, port:
     assert {get(port, "shop") for _ in range(6)} == {"shop 1"}
     for server in shop:
         server.close()
-    wait_until(lambda: "fix.shop" in get(port, "shop"), lambda: "the name to be unknown")
+    wait_until(lambda: "fix-shop" in get(port, "shop"), lambda: "the name to be unknown")
     assert get(port, "fix.shop") == "fix"
     fix.close()
     until_free(port)

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from appswitch.model.opening import Url
 from appswitch.control import capabilities
 from appswitch.dns import message as m
 from appswitch.dns.answers import Forward, WithAliases, WithExpectedNames, decide
@@ -64,10 +65,14 @@ def test_the_result_does_not_depend_on_how_bytes_arrive():
 
 
 def test_a_long_list_of_urls_is_cut():
-    text = opening_http.unknown_host(
-        "localhost", 80, [f"n{index}" for index in range(opening_http.MAX_LISTED + 7)]
-    ).text
-    assert (text.count("http://"), "and 7 more" in text) == (opening_http.MAX_LISTED, True)
+    urls = [Url(f"n{index}.localhost", 80) for index in range(opening_http.MAX_LISTED + 7)]
+    page = opening_http.unknown_host("localhost", urls).encode().decode()
+    assert (page.count("<a href"), "and 7 more" in page) == (opening_http.MAX_LISTED, True)
+
+
+def test_hosts_and_names_stay_text_in_the_page():
+    page = opening_http.unknown_host("<b>.localhost", [Url('"><b>', 80)]).encode().decode()
+    assert ("<b>" in page, page.count("&lt;b&gt;"), page.count("&quot;")) == (False, 3, 2)
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,185 @@
+"""The focus: where plain localhost leads, `app focus`, forwarded ports, and `expose` in several copies."""
+
+import json
+import os
+import shutil
+import socket
+from contextlib import ExitStack, closing
+from pathlib import Path
+
+import pytest
+
+from support import modes
+from support.hosts import Host
+from support.program import DEADLINE, wait_until
+from support.released import Versions, use
+from system.app.fixtures import folder_on
+from system.service.killing import kill
+
+__all__ = ["folder_on"]
+
+pytestmark = pytest.mark.slow
+
+SHOP = """
+    [web]
+    run = "SERVER web:3000 echo:3001 greet:3002"
+    open = [3000, 3001, 3002]
+    [db]
+    run = "SERVER echo:5432 greet:3306 echo:6379"
+    expose = "127.0.0.1:5432:5432"
+"""
+WEB = '[web]\nrun = "SERVER web:3000"\nopen = 3000'
+
+
+class Laptop:
+    """A host with an ordinary user's applications, and clients on it."""
+
+    def __init__(self, host, folder_on, python, stack):
+        self.host, self._folder_on, self._stack = host, folder_on, stack
+        self._server = f"{python} -S {shutil.copy(Path(__file__).parent / 'src/focus_server.py', host.base)}"
+
+    def folder(self, name, text):
+        return self._folder_on(self.host, name, text.replace("SERVER", self._server))
+
+    def connect(self, port, address="127.0.0.1", uid=modes.ORDINARY.uid):
+        def connect():
+            sock = self._stack.enter_context(socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET))
+            os.fchown(sock.fileno(), uid, -1)
+            sock.settimeout(DEADLINE)
+            sock.connect((address, port))
+            return sock
+
+        return self.host.namespace.call(connect)
+
+    def say(self, port, data, **keywords):
+        """The first answer, or the name of the error."""
+        try:
+            with self.connect(port, **keywords) as sock:
+                sock.sendall(data)
+                return sock.recv(65536).decode()
+        except ConnectionError as error:
+            return type(error).__name__
+
+    def get(self, host="localhost", port=3000, **keywords):
+        with self.connect(port, **keywords) as sock:
+            return get(sock, host)
+
+
+def get(sock, host="localhost", path="/"):
+    """The body of a successful response, or else the status."""
+    sock.sendall(f"GET {path} HTTP/1.1\r\nHost: {host}\r\n\r\n".encode())
+    head, _, body = sock.recv(65536).decode().partition("\r\n\r\n")
+    return body if " 200 " in head else int(head.split()[1])
+
+
+@pytest.fixture
+def hosts():
+    """Closes the hosts, after the folders on them."""
+    with ExitStack() as stack:
+        yield stack
+
+
+@pytest.fixture
+def new_laptop(hosts, folder_on, python, appswitch_command):
+    if modes.MYSELF.uid != 0:
+        pytest.skip("network namespaces for hosts need root")
+    return lambda mode: Laptop(hosts.enter_context(closing(Host(1, mode, appswitch_command))), folder_on, python, hosts)
+
+
+def test_localhost_follows_the_focus(new_laptop):
+    laptop = new_laptop(modes.MODES[2])
+    host = laptop.host
+    host.up("--workers", "2")
+    shop, fix = laptop.folder("shop", SHOP), laptop.folder("fix", SHOP)
+    shop.app("up", "-d")
+    assert "port 5432 of this host leads to shop" in fix.app("up", "-d", "--as", "fix.shop").stderr
+
+    # The first copy has the focus, for every protocol and for its own user alone.
+    spare = laptop.connect(3000)  # as a browser opens them in advance
+    assert [laptop.get(name) for name in ("localhost:3000", "127.0.0.1", "0.0.0.0")] == ["shop"] * 3
+    assert laptop.get("[::1]", address="::1") == "shop"
+    assert [laptop.say(3001, data) for data in (b"\x16\x03", b"hello")] == ["shop \x16\x03", "shop hello"]
+    assert [laptop.say(3002, b"") for _ in range(2)] == ["shop greets 1\n", "shop greets 2\n"]
+    assert get(spare, "fix-shop.localhost") == "fix.shop"
+    assert (laptop.get("example.com"), laptop.get("other.localhost"), laptop.get(uid=0)) == (404, 404, 404)
+    assert laptop.say(3001, b"\x16\x03", uid=0).startswith("HTTP/1.1 400")
+    assert (laptop.say(5432, b"."), laptop.say(3306, b"")) == ("shop .", "ConnectionRefusedError")
+
+    plain, named, session = laptop.connect(3000), laptop.connect(3000), laptop.connect(3001)
+    assert (get(plain), get(named, "shop.localhost")) == ("shop", "shop")
+    session.sendall(b"\0")
+    assert session.recv(100) == b"shop \0"
+    kill(host, "worker-0", "worker-1")
+    with host.namespace.call(lambda: socket.create_server(("127.0.0.1", 6379))):
+        done = fix.app("focus")
+    assert "port 6379 does not lead to fix.shop, because it is taken by another program" in done.stderr
+    assert "localhost:3306   fix.shop/db" in done.stdout
+
+    def check_focus():
+        assert (laptop.get(), laptop.say(5432, b".")) == ("fix.shop", "fix.shop .")
+        assert laptop.say(3306, b"").startswith("fix.shop greets")
+
+    check_focus()
+    assert plain.recv(1) == b""  # so that a reload shows the other copy
+    session.sendall(b"\0")
+    assert (get(named, "shop.localhost"), session.recv(100)) == ("shop", b"shop \0")
+    rows = fix.ps()
+    assert (rows["db"]["focused"], rows["db"]["localhost"], shop.ps()["db"]["focused"]) == (True, [3306, 5432], False)
+
+    # A port that it binds later is forwarded too, but not to other users or for unknown hosts.
+    assert get(laptop.connect(3000), path="/listen/9229") == "fix.shop"
+    wait_until(lambda: laptop.say(9229, b"\0") == "fix.shop \0", lambda: "the new port")
+    assert laptop.say(9229, b"\0", uid=0).startswith("HTTP/1.1 400")
+    assert [laptop.get(name, 9229, uid=0) for name in ("localhost", "fix-shop.localhost")] == [404, 404]
+    assert laptop.get("example.com", 9229) == 404
+    assert laptop.say(6379, b"\0") == "ConnectionRefusedError"  # the host's server may be restarting
+
+    kill(host, "worker-0", "worker-1")
+    host.cli("up", "--upgrade")
+    check_focus()
+    fix.app("restart")
+    wait_until(lambda: laptop.say(3306, b"").startswith("fix.shop"), lambda: "the forwarded port")
+    check_focus()
+    fix.app("down", "db")
+    assert laptop.say(5432, b".") == "ConnectionRefusedError"  # never the other copy's database
+    fix.app("up", "-d", "--as", "fix.shop")
+
+    ports = json.loads(shop.app("focus", "fix-shop", "--no-forward", "-o", "json").stdout)
+    assert [row["port"] for row in ports] == [3000, 3001, 3002, 5432]
+    assert (laptop.get(), laptop.say(3306, b"")) == ("fix.shop", "ConnectionRefusedError")
+    assert "choose one of fix.shop, shop" in shop.app("focus", "other", status=1).stderr
+
+    fix.app("down", "web")
+    assert laptop.get() == 503
+    fix.app("down")
+    wait_until(lambda: laptop.say(5432, b".") == "shop .", lambda: "the exposed port to return")
+    assert (laptop.get(), laptop.get("acme.shop.localhost"), laptop.get("fix.shop.localhost")) == ("shop", "shop", 404)
+    assert "fix.shop is not running" in fix.app("focus", status=1).stderr
+
+
+def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command, public):
+    laptop = new_laptop(modes.MODES[1])
+    host = laptop.host
+    use(host, Versions(appswitch_command, public, "0.3.0").released)
+    first, second = laptop.folder("shop", WEB), laptop.folder("fix", WEB)
+    first.app("up", "-d")
+    use(host, appswitch_command)
+    assert second.app("up", "-d", "--as", "fix.shop").stdout.split() == ["http://fix.shop.localhost:3000"]
+    assert "--upgrade" in second.app("focus", status=1).stderr
+    host.cli("up", "--upgrade")
+    assert laptop.get() == "shop"
+    first.app("restart")  # its only part: the runner keeps its rank
+    assert laptop.get() == "shop"
+
+    # The released form wins a collision, and another project has its own ports.
+    other = laptop.folder("fix-shop", WEB.replace("web:3000", "web:3000 web:4000").replace("= 3000", "= [3000, 4000]"))
+    other.app("up", "-d")
+    assert (laptop.get("fix-shop.localhost"), laptop.get(), laptop.get(port=4000)) == ("fix-shop", "shop", "fix-shop")
+    assert second.ps()["web"]["links"] == ["http://fix.shop.localhost:3000"]
+
+    # A new switch learns the names of stopped copies.
+    for folder in (first, second, other):
+        folder.app("down")
+    host.cli("down")
+    first.app("up", "-d")
+    assert (laptop.get("acme.shop.localhost"), laptop.get("acme.fix.shop.localhost")) == ("shop", 404)
