@@ -162,6 +162,7 @@ def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command
     host = laptop.host
     use(host, Versions(appswitch_command, public, "0.3.0").released)
     first, second = laptop.folder("shop", WEB), laptop.folder("fix", WEB)
+    host.up()
     first.app("up", "-d")
     use(host, appswitch_command)
     assert second.app("up", "-d", "--as", "fix.shop").stdout.split() == ["http://fix.shop.localhost:3000"]
@@ -181,5 +182,6 @@ def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command
     for folder in (first, second, other):
         folder.app("down")
     host.cli("down")
+    host.up()
     first.app("up", "-d")
     assert (laptop.get("acme.shop.localhost"), laptop.get("acme.fix.shop.localhost")) == ("shop", 404)

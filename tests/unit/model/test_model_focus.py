@@ -13,7 +13,7 @@ from appswitch.model.opening import Opening
 
 def test_a_label_is_valid_and_distinct():
     assert link_url("fix_login.shop", 80) == "http://fix-login-shop.localhost"
-    names = ["_", "__", "_a_", "x" * 63, *(f"{'x' * length}.shop{end}" for length in (53, 63) for end in ("-of-a", "-of-b"))]
+    names = ["_", "__", "_a_", "x" * 63, *(f"{'x' * length}.shop-of-{end}" for length in (53, 63) for end in "ab")]
     labels = {link_label(name) for name in names}
     assert len(labels) == len(names)
     assert all(re.fullmatch(r"(?!-)[a-z0-9-]{1,63}(?<!-)", label) for label in labels)

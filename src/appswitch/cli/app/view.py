@@ -44,9 +44,9 @@ def ps(values: Values, _: list[str]) -> int:
             return print_stderr("no application is running")
         [(_copy, record)] = copies
         return print_stderr(app_copy.not_running_message(values, record))
-    if values.one("--output") != "json":
-        rows = [row | {"focus": _focus_cell(row)} for row in rows]
-    return _report_columns(values, rows, columns)
+    if values.one("--output") == "json":
+        return _report_columns(values, rows, [])
+    return _report_columns(values, [row | {"focus": _focus_cell(row)} for row in rows], columns)
 
 
 def _focus_cell(row: Row) -> str:
