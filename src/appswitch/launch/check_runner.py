@@ -25,6 +25,9 @@ REQUEST = struct.Struct("=Qd")
 RESULT = struct.Struct("=Qi")
 _PR_SET_NAME, _PR_SET_CHILD_SUBREAPER = 15, 36
 _EXIT_NOT_EXECUTED = 127
+_NAME = "appswitch-check"
+#: The maximum number of a process's ancestors that are searched for a runner.
+_MAX_DEPTH = 16
 
 
 class CheckRunner:
@@ -58,7 +61,7 @@ class CheckRunner:
 
     def _serve(self, environment: Mapping[bytes, bytes]) -> None:
         """Detach from the program's descriptors, then answer requests until the program exits or the socket closes."""
-        libc.call("prctl", _PR_SET_NAME, b"appswitch-check\0", 0, 0, 0)
+        libc.call("prctl", _PR_SET_NAME, _NAME.encode() + b"\0", 0, 0, 0)
         libc.call("prctl", _PR_SET_CHILD_SUBREAPER, 1, 0, 0, 0)
         signal.signal(signal.SIGTERM, lambda *_: None)  # the signal is meant for the program, which may survive it
         for fd in {*map(int, os.listdir("/proc/self/fd"))} - {self._socket_fd, self._program_pidfd}:
@@ -101,6 +104,16 @@ class CheckRunner:
             if self._program_pidfd < 0:  # a process may have forked and exited during the search, as daemons do
                 self._program_pidfd = _find_program_process()
         return False
+
+
+def is_descendant(pid: int) -> bool:
+    """Return whether a process or thread belongs to a health check command."""
+    with suppress(OSError):  # it has exited, or the search has passed the first process
+        for _ in range(_MAX_DEPTH):
+            [pid] = procfs.stat_numbers(pid, procfs.STAT_PARENT)
+            if procfs.read_text(f"/proc/{pid}/comm").strip() == _NAME:
+                return True
+    return False
 
 
 def _poll_readable(fds: list[int], timeout: float | None) -> list[int]:

@@ -4,19 +4,37 @@ import os
 import signal
 import socket
 import threading
-from contextlib import suppress
+from contextlib import closing, suppress
 
 import pytest
 
-from support import modes
+from support import modes, released
+from support.hosts import Hosts
 from support.policies import apply, rule
 from support.program import wait_until
 from system.app.fixtures import folder_on, own_host, roots_host
+from system.app.folders import Folder
+from system.kernel.using import KERNEL, need_hooks
 
 __all__ = ["folder_on", "own_host", "roots_host"]
 
 pytestmark = pytest.mark.slow
 REFUSED = "ConnectionRefusedError"
+#: A refused socket stays usable, both families show loopback addresses, and a bound port is kept without listen().
+SOCKETS = """
+import errno, socket
+with socket.socket() as sock:
+    assert sock.connect_ex(("127.0.0.1", 7000)) == errno.ECONNREFUSED
+    sock.bind(("127.0.0.1", 0))
+    sock.connect(("127.0.0.1", 5432))
+    assert (sock.getsockname()[0], sock.getpeername()) == ("127.0.0.1", ("127.0.0.1", 5432))
+with socket.socket(socket.AF_INET6) as sock:
+    sock.connect(("::ffff:127.0.0.1", 5432))
+with socket.socket() as sock:
+    sock.bind(("127.0.0.1", 5432))
+with socket.socket() as sock:
+    assert sock.connect_ex(("127.0.0.1", 5432)) == errno.ECONNREFUSED
+"""
 
 
 @pytest.fixture
@@ -115,7 +133,7 @@ def test_a_port_that_the_copy_has_bound_stays_its_own(folder_on, own_host, machi
     own_host.control("up", "--upgrade", status=0)
     os.kill(own_host.role("worker-0"), signal.SIGKILL)
     assert mall.ask("5432") == [REFUSED]
-    assert "mall/db has bound it" in last_flow(own_host, 5432)["rule"]
+    assert "mall/db has bound that port" in last_flow(own_host, 5432)["rule"]
     mall.app("down")
     assert "warning" not in mall.app("up", "-d").stderr
     assert REFUSED in mall.app("logs", "wait").stdout
@@ -141,6 +159,8 @@ def test_a_program_reaches_the_machine_but_not_the_switch(folder_on, own_host, m
     assert "leads to a program under AppSwitch" in last_flow(own_host, 8081)["rule"]
     assert ask(own_host, python, "5432", "11434", options=[*options, "5432"]) == ["machine", REFUSED]
     assert "add --host-port 11434" in last_flow(own_host, 11434)["rule"]
+    warned = own_host.check([python, "-S", "-c", SOCKETS], options=[*options, "all"], status=0)
+    assert "connected to this machine's localhost:5432 before" in warned.stderr
 
 
 def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, python):
@@ -163,3 +183,59 @@ def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, pyt
 
     refused = roots_host.check(["true"], options=[*every, "--generator", "kernel"], user=modes.MYSELF, status=125)
     assert "cannot be used with --host-port" in refused.stderr
+
+
+def test_the_machines_database_does_not_pass_a_parts_health_check(folder_on, roots_host, machine):
+    machine(roots_host, 5432)
+    text = """
+        host-ports = "all"
+        [db]
+        run = "SERVE 5432"
+        env = { GATE = "gate" }
+        health = "cmd:ASK 127.0.0.1:5432 | tee -a checks | grep -v Error"
+        health-interval = "20s"
+        health-timeout = "20s"
+        health-successes = 1
+        """
+    slow = folder_on(roots_host, "slow", text)
+    up, checks = slow.start("up", "-d"), slow.path / "checks"
+    assert wait_until(lambda: checks.exists() and checks.read_text().split(), lambda: str(up))[0] == REFUSED
+    (slow.path / "gate").touch()
+    assert up.wait() == 0
+    assert "warning" not in up.errors()
+
+
+def test_a_released_switch_refuses_them_and_its_upgrade_keeps_bound_ports(appswitch_command, public, machine, python):
+    versions = released.Versions(appswitch_command, public, "0.3.0")
+    with closing(Hosts(1, versions.released, mode=modes.MODES[0])) as lab:
+        host = lab[0]
+        host.up("--metrics", "127.0.0.1:9100")
+        machine(host, 5432)
+        machine(host, 6379)
+        with closing(Folder(host, python, "old", '[db]\nrun = "SERVE 5432"\n[web]\nrun = "SERVE 80"\n')) as old:
+            old.app("up", "-d")
+            released.use(host, versions.today)
+            assert "does not support host ports" in old.app("up", "--host-ports", "all", status=1).stderr
+            assert "not support --host-port" in host.check(["true"], options=["--host-port=1"], status=125).stderr
+            assert "host ports" not in old.app("up", "-d").stderr
+            host.control("up", "--upgrade", status=0)
+            old.app("down", "db")
+            answers = ask(host, python, "5432", "9100", "6379", name="old", options=["--host-port", "all"])
+            assert answers == [REFUSED, REFUSED, "machine"]
+
+
+def test_no_port_of_a_cluster_member_is_reached(appswitch_command, python):
+    need_hooks()
+    with closing(Hosts(1, appswitch_command, mode=modes.MODES[0])) as lab:
+        host = lab[0]
+        lab.up()
+        with closing(Folder(host, python, "other", '[web]\nrun = "SERVE 0.0.0.0:80"\nopen = "8080:80"\n')) as other:
+            other.app("up", "-d")
+            env = {"EVENTS": os.devnull}
+            host.run([python, "-S", host.base / "part.py", "serve", "0.0.0.0:80"], name="k", options=KERNEL, env=env)
+            host.wait_service("k")
+            ports = {line.split()[3].rpartition(":")[2] for line in host.namespace.do("ss", "-Hltn").splitlines()}
+            print(host.namespace.do("ss", "-Hltnp"))
+            targets = [f"127.0.0.1:{port}" for port in ports]
+            assert ask(host, python, *targets, options=["--host-port", "all"]) == [REFUSED] * len(ports)
+            print(host.cli("flows", "--wide"))

@@ -14,7 +14,7 @@ from appswitch.model.address import unpack
 from appswitch.model.host_ports import HostPorts
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.results import Decision, Deny, Refuse
+from appswitch.model.routing.results import Decision, Deny, Direct, Refuse
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP
 
@@ -50,20 +50,37 @@ def decide(
             return None
         reason = "on this machine that port leads to a program under AppSwitch: connect to that program's name"
         return HostRoute(Refuse(reason), is_notable=allowed != host_ports.ALL)
-    is_copy = bool(app_tags.file_digests(caller.identity.tags))
     if to.binder or not is_allowed:
-        if to.listener == NOBODY:
-            return None
-        if to.binder:
-            reason = f"this machine listens there, but the port is not shared, because {to.binder} has bound it"
-            return HostRoute(Refuse(reason), is_notable=is_allowed)
-        flag = host_ports.show(host_ports.union(allowed, also_refused, [to.port]))
-        remedy = f"use `appswitch app up --host-ports {flag}`" if is_copy else f"add --host-port {to.port} to `run`"
-        return HostRoute(Refuse(f"only this machine's own localhost has that port: to reach it, {remedy}"), is_copy)
+        return None if to.listener == NOBODY else _explain(caller, allowed, to, also_refused)
     is_by_gateway = caller.egress == "gateway"
     decision = _NOT_BY_GATEWAY if is_by_gateway else route(caller, Lookup(to.address, to.port, TCP), access)
     # A client that waits for a server of its own expects a refusal, and not EACCES.
     return None if isinstance(decision, Deny) and to.listener == NOBODY else HostRoute(decision)
+
+
+def _explain(caller: Caller, allowed: HostPorts, to: MachinePort, also_refused: Iterable[int]) -> HostRoute:
+    """Return the refusal of a port at which the machine listens."""
+    is_copy = bool(app_tags.file_digests(caller.identity.tags))
+    if to.binder:
+        reason = f"{to.binder} has bound that port, so this machine's own server does not replace it"
+        if is_copy:
+            flag = host_ports.show(host_ports.union(() if allowed == host_ports.ALL else allowed, [to.port]))
+            reason += f" (for that: `appswitch app down`, then `appswitch app up --host-ports {flag}`)"
+        return HostRoute(Refuse(reason), is_notable=host_ports.includes(allowed, to.port))
+    flag = host_ports.show(host_ports.union(allowed, also_refused, [to.port]))
+    remedy = f"use `appswitch app up --host-ports {flag}`" if is_copy else f"add --host-port {to.port} to `run`"
+    reason = f"this machine listens there, but {'the copy' if is_copy else 'the program'} has a localhost of its own"
+    return HostRoute(Refuse(f"{reason}: to reach the machine's, {remedy}"), is_notable=is_copy)
+
+
+def for_early_check(route: HostRoute, allowed: HostPorts) -> HostRoute:
+    """Return the route for the health command of a program that does not listen yet.
+
+    Such a command usually waits for the program's own port, so the machine's server must not make it pass.
+    """
+    if allowed == host_ports.ALL and isinstance(route.decision, Direct):
+        return HostRoute(Refuse("a health check waits for its own program: list the host ports instead of all"))
+    return HostRoute(route.decision)
 
 
 def refusal_notice(to: MachinePort, refusal: Refuse) -> str:
@@ -75,5 +92,6 @@ def takeover_warning(port: int, client: str, binder: str) -> str:
     """Return the warning for a port that `binder` has bound after `client` had connected to the machine's."""
     return (
         f"warning: {client} connected to this machine's localhost:{port} before {binder} bound that port, so it may "
-        f"have used the wrong server. New connections go to {binder}: leave {port} out of the host ports"
+        f"have used the wrong server. New connections go to {binder}. Start that first, or leave {port} out of "
+        "the host ports"
     )

@@ -10,11 +10,14 @@ import _socket
 import errno
 from contextlib import suppress
 
+from appswitch.launch import check_runner
 from appswitch.model import app_tags
+from appswitch.model.health import COMMAND
 from appswitch.model.routing import host_loopback
 from appswitch.model.routing.host_loopback import NOBODY, SWITCH, MachinePort
 from appswitch.model.routing.results import Deny, Direct, Refuse
 from appswitch.model.routing.route import Caller
+from appswitch.model.service import TCP
 from appswitch.peer.tcp import has_failed
 from appswitch.table.own_ports import BOUND, USED
 from appswitch.trap import notices
@@ -40,6 +43,8 @@ def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) ->
     route = host_loopback.decide(caller, program.options.host_port, to, access, program.explained_ports)
     if route is None:
         return refusal
+    if _is_early_check(attempt):
+        route = host_loopback.for_early_check(route, program.options.host_port)
     decision = route.decision
     if isinstance(decision, Direct):
         try:
@@ -53,6 +58,14 @@ def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) ->
         program.explained_ports.add(port)
         notices.send(worker.table, program, host_loopback.refusal_notice(to, decision))
     return decision
+
+
+def _is_early_check(attempt: Attempt) -> bool:
+    """Return whether the caller belongs to the health command of a program that has no TCP listener."""
+    program = attempt.program
+    if program.options.health is None or program.options.health.kind != COMMAND:
+        return False
+    return not attempt.worker.table.services(program.number, TCP) and check_runner.is_descendant(attempt.call.tid)
 
 
 def _connect(attempt: Attempt, to: MachinePort, decision: Direct) -> None:

@@ -13,11 +13,11 @@ from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sink import Sink
 from appswitch.linux.view import view
-from appswitch.model.address import show
+from appswitch.model.address import is_loopback, show
 from appswitch.model.identity import vip_behind
 from appswitch.model.routing.results import Deny, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED
-from appswitch.table.ends import KINDS, REMOTE, End
+from appswitch.table.ends import EGRESS, KINDS, REMOTE, End
 from appswitch.trap.namespaces import is_nested
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.tracing import formatting
@@ -165,6 +165,8 @@ class TracingGenerator:
         if isinstance(decision, Reach):
             return "all instances failed" if code not in (0, errno.EINPROGRESS) else ""
         if isinstance(decision, Refuse):
+            if code == errno.EACCES:
+                return "denied: a host port is an outside destination"
             return _REFUSALS.get(decision.error, decision.reason)
         return "egress"
 
@@ -187,6 +189,8 @@ class TracingGenerator:
                 except OSError:
                     return kind
                 return f"{kind} to {self._label(*address)} at {f'[{host}]' if ':' in host else host}:{port}"
+            if end.kind == EGRESS and is_loopback(end.peer[0]):
+                return f"{kind} to {show(*end.peer)}"
             if server := end.to or self._accepting_program(end):
                 return f"{kind} to {self._name(address[0]) or show(*address)}/{server}"
             return f"{kind} to {self._label(*address)}"
