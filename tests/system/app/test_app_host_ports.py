@@ -235,7 +235,5 @@ def test_no_port_of_a_cluster_member_is_reached(appswitch_command, python):
             host.run([python, "-S", host.base / "part.py", "serve", "0.0.0.0:80"], name="k", options=KERNEL, env=env)
             host.wait_service("k")
             ports = {line.split()[3].rpartition(":")[2] for line in host.namespace.do("ss", "-Hltn").splitlines()}
-            print(host.namespace.do("ss", "-Hltnp"))
             targets = [f"127.0.0.1:{port}" for port in ports]
             assert ask(host, python, *targets, options=["--host-port", "all"]) == [REFUSED] * len(ports)
-            print(host.cli("flows", "--wide"))
