@@ -19,7 +19,9 @@ NEEDS = "app.needs"
 FILE = "app.file"
 #: Marks a program that `app up` started, and that `app down` therefore stops.
 MANAGED = "app.managed"
-KEYS = (PART, NEEDS, FILE, MANAGED)
+#: Marks a program whose opened ports admit only its own user.
+PRIVATE = "app.private"
+KEYS = (PART, NEEDS, FILE, MANAGED, PRIVATE)
 #: The process name of a runner, which is the parent of the programs that `app up` starts.
 RUNNER = "appswitch-app"
 

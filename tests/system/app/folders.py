@@ -1,6 +1,7 @@
 """Folders with an application in them, and `appswitch app` run there."""
 
 import json
+import os
 import shutil
 import socket
 import subprocess
@@ -95,11 +96,14 @@ def _has_part(pid):
         return False
 
 
-def browse(host, name, port):
-    """The status and body that a client on the host gets."""
+def browse(host, name, port, uid=-1):
+    """The status and body that a client on the host gets. Its socket belongs to `uid`."""
 
     def get():
-        with socket.create_connection(("127.0.0.1", port), timeout=20) as sock:
+        with socket.socket() as sock:
+            os.fchown(sock.fileno(), uid, -1)
+            sock.settimeout(20)
+            sock.connect(("127.0.0.1", port))
             sock.sendall(f"GET / HTTP/1.0\r\nHost: {name}.localhost:{port}\r\n\r\n".encode())
             head, _, body = sock.makefile(newline="").read().partition("\r\n\r\n")
         return int(head.split()[1]), body

@@ -336,7 +336,7 @@ def test_a_procfile_works_as_it_is(folder, own_host):
         b"\xef\xbb\xbfexport A='x y'\r\nB=\"${A}!\"\r\nPYTHONPATH=.\r\nAPPSWITCH_WITHOUT=launcher"
     )
     shop.write("json.py", "raise SystemExit('the launcher must not import the application')")
-    assert shop.app("up", "-d").stdout == "http://heroku.localhost:3000\n"
+    assert shop.app("up", "-d").stdout == "http://heroku.localhost:3000\nhttp://heroku.localhost:5100\n"
     assert browse(own_host, "heroku", 3000) == (200, "heroku/web#1")
     assert (shop.path / "released").read_text() == "x y-x y!\n"
     assert {part: (row["state"], row["ports"]) for part, row in shop.ps().items()} == {

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from appswitch.app import servers
 from appswitch.app.file import dotenv, loader, reading
 from appswitch.app.file.document import FileError
 from appswitch.control.errors import SwitchError
@@ -179,3 +180,16 @@ def test_the_copys_name_and_link_expand(shop):
 )
 def test_the_link_of_a_procfile_has_the_port_that_the_command_names(shop, command, port):
     assert shop.load({"Procfile": f"css: x\nweb: {command}"}).env["APPSWITCH_URL"] == f"http://shop.localhost:{port}"
+
+
+def test_which_ports_of_a_procfile_get_a_link(shop):
+    procfile = """
+        cache: mkdir -p tmp && exec /usr/bin/redis-server --port $PORT
+        db: bin/start
+        worker: celery worker -b redis://localhost --queue postgres
+        backend: bin/rails s -p 3000
+    """
+    plan = shop.load({"Procfile": procfile})
+    assert [key for key, part in plan.parts.items() if servers.opens_ports(part)] == ["worker", "backend"]
+    assert servers.web_ports(plan.parts["backend"], [3000, 5173, 5432, 9229, 40000]) == [3000, 5173]
+    assert plan.env["APPSWITCH_URL"] == "http://shop.localhost:3000"

@@ -21,14 +21,19 @@ def of(app_file: AppFile, host: str) -> dict[str, str]:
 
     The link is that of `web`, or else of the first part that has one. Without any, it has no port.
     """
-    entries = sorted(app_file.entries.values(), key=lambda entry: entry.name != "web")
+    entries = sorted(app_file.entries.values(), key=lambda entry: (entry.name != "web", _may_be_worker(entry)))
     url = next(filter(None, (_link(entry, host) for entry in entries)), link_url(host, 80))
     return {APP_VARIABLE: host, URL_VARIABLE: url}
 
 
+def _may_be_worker(entry: AppEntry) -> bool:
+    """Return whether a Procfile's command mentions no port, so that it may not be a server at all."""
+    return entry.opens_privately and not procfile.mentions_port(entry.command)
+
+
 def _link(entry: AppEntry, host: str) -> str | None:
-    if entry.opens_any:
-        return link_url(host, procfile.expected_port(entry))
+    if entry.opens_any or entry.opens_privately:
+        return link_url(host, procfile.expected_port(entry.command, entry.env["PORT"]))
     with suppress(Refusal):  # the planner reports an invalid port
         for text in entry.options.get("open", ()):
             return link_url(entry.host_below(host), opening.parse(text).host_port)

@@ -55,6 +55,7 @@ class AppEntry:
     stop_signal: int = signal.SIGTERM
     ready: str | int = AUTO
     opens_any: bool = False  # every port that the part listens on is opened
+    opens_privately: bool = False  # likewise, but only for its own user
     options: dict[str, list[str]] = field(default_factory=dict)  # those of `appswitch run`, without `--`
     lines: dict[str, int] = field(default_factory=dict)  # the line number of each key
 

@@ -159,6 +159,7 @@ class Planner:
         explicit_aliases = {link.partition("=")[0].lower() for link in options.get("link", ())}
         links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
+        tags += [f"{app_tags.PRIVATE}=true"] if entry.opens_privately else []
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)

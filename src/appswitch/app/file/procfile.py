@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 
 from appswitch.app.file import document
 from appswitch.app.file.document import LISTEN, ONCE, RUN, AppEntry, AppFile, FileError
@@ -17,6 +17,12 @@ _NAMED_PORT = re.compile(
     r"(?:(?<!\S)(?:-p|--port|PORT)[= ]?|(?<!\S)(?:-b|--bind|-S|runserver|http\.server)[= ](?:\S{0,64}:)?)"
     r"(\d{2,5})(?![\w.:])"
 )
+_DATABASE = re.compile(
+    r"(redis|valkey|keydb|rabbitmq|nats|kafka)(-[a-z]+-server|-server.*)?|postgres(ql)?|postmaster|pg(_ctl|bouncer)?"
+    r"|(mysql|mariadb)(d|d.safe)?|mongo(d|db)?|memcached|beanstalkd|mosquitto|dragonfly|db|database"
+)
+#: Matches what may precede the program in a shell's command.
+_PREFIX = re.compile(r"\w+=.*|exec|env|nice|nohup")
 
 
 def parse(
@@ -42,13 +48,27 @@ def parse(
         entry.needs, entry.instances = ["release"] if counts.get("release") else [], counts[entry.name]
         if entry.name == "web":
             entry.ready, entry.opens_any = LISTEN, True
+        else:
+            entry.opens_privately = not _is_database(entry)
     return AppFile(path, {name: entry for name, entry in entries.items() if counts[name]})
 
 
-def expected_port(entry: AppEntry) -> int:
-    """Return the port on which a process will probably listen: the one that its command names, or else its $PORT."""
-    match = _NAMED_PORT.search(" ".join(entry.command))
-    return (match and whole(match[1], 1, 65535)) or int(entry.env["PORT"])
+def expected_port(command: Sequence[str], port: str) -> int:
+    """Return the port on which a process will probably listen: the one that its command names, or else `port`."""
+    match = _NAMED_PORT.search(" ".join(command))
+    return (match and whole(match[1], 1, 65535)) or int(port)
+
+
+def mentions_port(command: Sequence[str]) -> bool:
+    return "PORT" in (line := " ".join(command)) or bool(_NAMED_PORT.search(line))
+
+
+def _is_database(entry: AppEntry) -> bool:
+    """Return whether the process, or a program that its command starts, has the name of a database or a broker."""
+    line = entry.command[2] if entry.command[:2] == ["/bin/sh", "-c"] else " ".join(entry.command)
+    commands = (command.split() for command in re.split(r"[;&|]", line))
+    programs = (next((word for word in words if not _PREFIX.fullmatch(word)), "") for words in commands)
+    return any(_DATABASE.fullmatch(name.rpartition("/")[2]) for name in (entry.name, *programs))
 
 
 def _parse_lines(path: str, text: str, warn: Callable[[str], object]) -> dict[str, AppEntry]:

@@ -51,7 +51,7 @@ class PartProcess:
         on_lines: Callable[[list[str]], None],
         on_exit: Callable[[], None],
     ) -> None:
-        self._loop, self._on_lines, self._on_exit = loop, on_lines, on_exit
+        self._loop, self._on_lines, self._on_exit, self.env = loop, on_lines, on_exit, env
         self._partial_line, self._flush_timer = b"", Timer(loop, lambda: self._emit(b"", final=True))
         with ExitStack() as undo:
             self._output_fd, writer = _open_terminal()
@@ -135,7 +135,7 @@ class PartInstance:
     failures: int = 0  # consecutive ones
     restart_at: float = 0.0
     slow_start_reported: bool = False
-    opened: dict[int, bool] = field(default_factory=dict)  # with `opens_any`: whether each port tried could be opened
+    opened: dict[int, bool] = field(default_factory=dict)  # of a Procfile: whether each port tried could be opened
     output: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_LAST_LINES))
     last_lines: tuple[str, ...] = ()
     notices: list[str] = field(default_factory=list)  # from the switch, about the current process

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import signal
 from collections.abc import Mapping, Sequence
 from typing import NamedTuple
@@ -18,6 +19,11 @@ _MIN_RESTART_DELAY, _MAX_RESTART_DELAY, STABLE_AFTER = 0.25, 30.0, 10.0
 _IDLE_TIME, _MAX_BUSY_TIME = 1.5, 15.0
 #: Its CPU use is sampled every SAMPLE_INTERVAL seconds. Up to _IDLE_TICKS clock ticks per sample count as no use.
 SAMPLE_INTERVAL, _IDLE_TICKS = 0.25, 1
+#: Matches the variables that differ between the terminals and commands of one user.
+_SESSION_VARIABLE = re.compile(
+    r"_.*|(OLD)?PWD|SHLVL|LINES|COLUMNS|STY|GPG_TTY|.*SESSION_(ID|KEY)|INVOCATION_ID|JOURNAL_STREAM|SYSTEMD_EXEC_PID"
+    r"|(TERM|COLORTERM|WINDOW|TMUX|ZELLIJ).*|(SSH|XDG|VSCODE|GNOME|KONSOLE|KITTY|WEZTERM|ALACRITTY|DIRENV|ATUIN)_.*"
+)
 
 
 class WaitReason(NamedTuple):
@@ -71,6 +77,12 @@ def after_exit(part: Part, code: int, *, was_ready: bool, was_stopped: bool) -> 
     if part.restart == ALWAYS or (part.restart == ON_FAILURE and has_failed):
         return status.RESTARTING, detail
     return (status.FAILED, detail) if has_failed else (status.EXITED, detail)
+
+
+def changed_variables(old: Mapping[str, str], new: Mapping[str, str]) -> list[str]:
+    """Return the names of the variables that differ, except those that only describe a terminal."""
+    changed = (name for name in old.keys() | new.keys() if old.get(name) != new.get(name))
+    return sorted(name for name in changed if not _SESSION_VARIABLE.fullmatch(name))
 
 
 def restart_delay(failures: int) -> float:

@@ -13,9 +13,9 @@ from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import partial
 
-from appswitch.app import readiness, status
+from appswitch.app import readiness, servers, status
 from appswitch.app.command import run_command
-from appswitch.app.file.document import AUTO, ONCE
+from appswitch.app.file.document import AUTO, ONCE, format_names
 from appswitch.app.logs import LogLine
 from appswitch.app.plan import MANAGED_OPTION, Plan
 from appswitch.app.process_tree import STEP_INTERVAL, STOP_TIMEOUT
@@ -36,6 +36,9 @@ from appswitch.linux.event_loop import EventLoop
 _MAX_LAUNCHING = 16
 #: Seconds after a start until a part that is not ready is reported, and for which its ports are watched.
 _SLOW_START_TIME, _PORT_WATCH_TIME = 5.0, 30.0
+#: Seconds between polls after that time, which go on for a Procfile's servers.
+_LATE_PORT_INTERVAL = 3.0
+_UPGRADE_ADVICE = "run `appswitch up --upgrade`, and restart this part"
 _FILES_PER_INSTANCE = 5
 #: The number of the switch's notices that a failure report repeats.
 _MAX_HINTS = 4
@@ -83,6 +86,7 @@ class Runner:
         self.plan = plan
         self._instances = {key: self._instances[key] for key in plan.parts if key in self._instances}
         self._warned = set()
+        self._warn_of_changed_variables(start)
         self._observe()
         self._markers.retry([program.pid for program in self._observation.programs])
         self._raise_file_limit()
@@ -138,6 +142,10 @@ class Runner:
         self._observe_at = min(self._observe_at, self._changed_at + rules.poll_interval(0))
 
     def _must_observe(self) -> bool:
+        instances = self._all_instances()
+        return self._has_recent_start() or any(inst.child and servers.opens_ports(inst.part) for inst in instances)
+
+    def _has_recent_start(self) -> bool:
         now = time.monotonic()
         return self._waits_for_switch or any(
             inst.child and (inst.state == status.STARTING or now - inst.child.started_at < _PORT_WATCH_TIME)
@@ -167,12 +175,13 @@ class Runner:
         self._warn_of_shared_ports()
         is_urgent = self._waits_for_switch or any(inst.state == status.STARTING for inst in self._all_instances())
         now = time.monotonic()
-        self._observe_at = now + (rules.poll_interval(now - self._changed_at) if is_urgent else 1.0)
+        interval = 1.0 if self._has_recent_start() else _LATE_PORT_INTERVAL
+        self._observe_at = now + (rules.poll_interval(now - self._changed_at) if is_urgent else interval)
 
     def _update_readiness(self, instance: PartInstance, child: PartProcess, program: ObservedProgram) -> None:
         """Open an instance's new ports, and mark it ready or report what it is waiting for."""
         part = instance.part
-        if part.opens_any:
+        if servers.opens_ports(part):
             self._open_ports(instance, program)
         if instance.state != status.STARTING or part.kind == ONCE:
             return
@@ -187,6 +196,8 @@ class Runner:
             self._warn_of_udp(instance, program)
             for warning in program.port_warnings or ():
                 self._report(part.key, instance.name, f"warning: {warning}")
+            if wrong_link := servers.wrong_link_warning(part, instance.opened):
+                self._report(part.key, instance.name, f"warning: {wrong_link}")
             return
         instance.detail = f"waiting for it {pending}"
         if not instance.slow_start_reported and time.monotonic() - child.started_at > _SLOW_START_TIME:
@@ -204,10 +215,15 @@ class Runner:
         return activity.has_settled
 
     def _open_ports(self, instance: PartInstance, program: ObservedProgram) -> None:
-        """Open every TCP port that the part listens on, because a Procfile does not say whether it uses $PORT."""
+        """Open the TCP ports that the part listens on, because a Procfile does not say whether it uses $PORT."""
         part = instance.part
-        for port in self._ports_of(program, "tcp"):
-            if port in instance.opened or (port >= FIRST_EPHEMERAL_PORT and str(port) != part.env.get("PORT")):
+        for port in servers.web_ports(part, self._ports_of(program, "tcp")):
+            if port in instance.opened:
+                continue
+            if servers.is_private(part) and program.link_host is None:  # an older switch would admit every user
+                instance.opened[port] = False
+                text = f"warning: port {port} is not open to browsers, because the switch is older: {_UPGRADE_ADVICE}"
+                self._report(part.key, instance.name, text)
                 continue
             try:
                 client.request(self._run_dir, OpenPort(program=program.number, port=port))
@@ -223,6 +239,20 @@ class Runner:
 
     def _ports_of(self, program: ObservedProgram, protocol: str) -> list[int]:
         return sorted({each.port for each in self._observation.listeners_of(program) if each.protocol == protocol})
+
+    def _warn_of_changed_variables(self, keys: Collection[str]) -> None:
+        """Report the parts that keep running although they would start with other variables now."""
+        changes = {
+            instance: names
+            for instance in self._all_instances()
+            if instance.child and instance.part.key in keys
+            if (names := rules.changed_variables(instance.child.env, self._environment_of(instance)))
+        }
+        if first := next(iter(changes), None):
+            variables = format_names(name for names in changes.values() for name in names)
+            parts = format_names(instance.part.key for instance in changes)
+            text = f"warning: {variables} changed after the start of {parts}: `appswitch app restart` applies that"
+            self._report(first.part.key, first.name, text)
 
     def _warn_of_shared_ports(self) -> None:
         for port, labels in rules.shared_ports(self._observation) - self._warned:
@@ -281,7 +311,7 @@ class Runner:
                 self._loop,
                 run_command(self._run_dir, [*part.arguments(), MANAGED_OPTION], part.command),
                 part.folder,
-                part.environment({**self._environment, "PAGER": "cat", "GIT_PAGER": "cat"}, instance.number),
+                self._environment_of(instance),
                 open_stdin=part.kind != ONCE,
                 on_lines=partial(self._on_lines, instance),
                 on_exit=self._mark_dirty,
@@ -291,6 +321,9 @@ class Runner:
             self._set_state(instance, status.FAILED, detail, f"failed: {detail}")
         else:
             self._set_state(instance, status.STARTING, "", f"started, pid {instance.child.pid}")
+
+    def _environment_of(self, instance: PartInstance) -> dict[str, str]:
+        return instance.part.environment({**self._environment, "PAGER": "cat", "GIT_PAGER": "cat"}, instance.number)
 
     def _after_exit(self, instance: PartInstance) -> None:
         part, child = instance.part, instance.child

@@ -16,6 +16,7 @@ from pathlib import Path
 
 from appswitch.app import readiness, systemd
 from appswitch.app.command import become, run_command
+from appswitch.app.file import procfile
 from appswitch.app.file.document import EXTERNAL, ONCE
 from appswitch.app.plan import Part, Plan, identity_options
 from appswitch.app.readiness import Observation
@@ -143,7 +144,7 @@ def exec_part(values: Values, args: list[str]) -> int:
         argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])  # forever
     else:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
-        open_options = [f"--open={part.env['PORT']}"] if part.opens_any else []
+        open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
         argv = run_command(run_dir, [*part.arguments(), *open_options], args[1:] or part.command)
     app_copy.create_folders(plan, keys)
     os.chdir(part.folder)
