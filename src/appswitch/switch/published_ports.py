@@ -13,6 +13,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import select
 import socket
 from collections.abc import Container, Iterable, Mapping
@@ -164,10 +165,17 @@ def add(entry: ProgramEntry, places: list[PublishedSocket], entries: Iterable[Pr
             if fd is not None:
                 entry.fds.setdefault("ports", []).append(fd)
                 entry.places.append(place)
-    except Refusal:
+    except Refusal as refusal:
         for fd in release(entry, others, keep=already_held):
             os.close(fd)
+        if entry.copy:
+            raise Refusal(_with_file_keys(str(refusal))) from None
         raise
+
+
+def _with_file_keys(message: str) -> str:
+    """Reword a message for a part of an application, whose options are keys of app.toml and not flags."""
+    return re.sub(r"--(open|expose)\b", r"`\1`", re.sub(r"--(open|expose) (\w+:\w+)", r'\1 = "\2"', message))
 
 
 def release(entry: ProgramEntry, entries: Iterable[ProgramEntry], keep: int = 0) -> list[int]:

@@ -34,6 +34,8 @@ def test_every_server_is_opened_for_its_own_user_except_databases(folder, roots_
     shop.write(".env", "ORIGIN=${APPSWITCH_URL}")
     with roots_host.namespace.call(lambda: socket.create_server(("127.0.0.1", 4000))):
         errors = shop.app("up", "-d").stderr
+        other = folder("other", '[web]\nrun = "SERVE 4000"\nopen = 4000')
+        assert 'choose another with open = "HOSTPORT:PORT"' in other.app("up", "-d", status=1).stderr
     assert "warning: port 4000 is not open to browsers" in errors
     assert "--open" not in errors
     assert "APPSWITCH_URL is http://shop.localhost:5000, but it listens on 3000" in errors
@@ -84,4 +86,4 @@ def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
         (shop.path / ".env").write_text("A=ü")
         assert command.wait() == 0, command
     assert (command.output(), (shop.path / "dätä/ascii/seen").read_text()) == ("ü\n", "éü\n" * 3)
-    assert "FIFO" not in shop.app("down", "--as", "other").stderr
+    assert "FIFO" not in shop.app("down", "--as", "unused").stderr

@@ -229,7 +229,10 @@ class Runner:
                 client.request(self._run_dir, OpenPort(program=program.number, port=port))
             except client.Refused as refusal:
                 instance.opened[port] = False
-                self._report(part.key, instance.name, f"warning: port {port} is not open to browsers: {refusal}")
+                cause = str(refusal).partition(": ")[0]  # the switch's advice does not fit a Procfile
+                advice = f"free it or use another port, then run `appswitch app restart {part.key}`"
+                text = f"warning: port {port} is not open to browsers, because {cause}: {advice}"
+                self._report(part.key, instance.name, text)
             except SwitchError:
                 return  # retried at the next poll
             else:

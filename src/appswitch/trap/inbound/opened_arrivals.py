@@ -283,7 +283,8 @@ class OpenedPorts:
         else:
             service = self._targets.named(client.host, client.host_port, lambda: self._user(client))
         if service is None:
-            self._refuse(client, opening_http.unknown_host(client.host, self._targets.urls(client.host_port)))
+            urls = self._targets.urls(client.host_port, lambda: self._user(client))
+            self._refuse(client, opening_http.unknown_host(client.host, urls))
             return
         client.name, rows = service.name, self._targets.listeners(service)
         allowed = self._worker.flows.admit_outsider(client.address, rows)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import NamedTuple
 
 from appswitch.model import app_tags, focus, link_names
@@ -19,6 +19,7 @@ class _Target(NamedTuple):
     vip: bytes
     copy: CopyKey | None
     opening: Opening
+    only_user: int | None  # the one user that it admits, or None for all
 
 
 class OpenedService(NamedTuple):
@@ -48,20 +49,22 @@ class OpenedTargets:
         self._winners, self._labels = state.winners(), state.labels
         self._reserved = {link_names.link_label(name) for names in state.known.values() for name in names}
         for number, record in self._table.programs().items():
-            name, key = record["name"], focus.key_of(record["uid"], app_tags.pairs(record["tags"]))
+            name, tags = record["name"], app_tags.pairs(record["tags"])
+            key, is_private = focus.key_of(record["uid"], tags), app_tags.PRIVATE in dict(tags)
             ports = copy.forwarded if key and (copy := state.find(key)) else {}
             openings = [(self._opened, Opening(*item)) for item in record["options"].get("open", ())]
             openings += [(self._forwarded, Opening(port, port)) for port in ports if ports[port] == name]
             for index, opening in openings:
                 targets = index.setdefault(opening.host_port, {}).setdefault(name, [])
-                targets.append(_Target(number, pack(record["vip"]), key, opening))
+                only_user = record["uid"] if is_private or index is self._forwarded else None
+                targets.append(_Target(number, pack(record["vip"]), key, opening, only_user))
 
     def named(self, host: str, host_port: int, user: Callable[[], int | None]) -> OpenedService | None:
-        """Return what a link's host leads to. A forwarded port serves only the client whose `user` owns it."""
+        """Return what a link's host leads to. A forwarded or private port serves only the `user` who owns it."""
         self._refresh()
         opened, forwarded = self._opened.get(host_port, {}), self._forwarded.get(host_port, {})
         name = link_names.name_for(host, opened.keys() | forwarded.keys(), self._labels, self._reserved) or ""
-        targets = opened.get(name) or [each for each in forwarded.get(name, ()) if each.copy and each.copy[0] == user()]
+        targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
         return OpenedService(name, targets) if targets else None
 
     def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
@@ -75,12 +78,11 @@ class OpenedTargets:
                     return OpenedService(name, own)
         return OpenedService(copy.name, [])
 
-    def urls(self, host_port: int) -> list[Url]:
-        """Return the links of the programs that have opened a port."""
+    def urls(self, host_port: int, user: Callable[[], int | None]) -> list[Url]:
+        """Return the links of the programs that have opened a port to the client of this `user`."""
         self._refresh()
-        return [
-            Url(link_names.assigned_host(name, self._labels), host_port) for name in self._opened.get(host_port, ())
-        ]
+        names = (name for name, targets in self._opened.get(host_port, {}).items() if _admitting(targets, user))
+        return [Url(link_names.assigned_host(name, self._labels), host_port) for name in names]
 
     def listeners(self, service: OpenedService) -> list[Service]:
         openings = {target.program: target.opening for target in service.targets}
@@ -90,3 +92,8 @@ class OpenedTargets:
             for row in self._table.lookup(vip, port)[0]
             if not row.remote and row.state in OPEN and row.program in openings and openings[row.program].is_for(row)
         ]
+
+
+def _admitting(targets: Iterable[_Target], user: Callable[[], int | None]) -> list[_Target]:
+    """Return the targets that admit a client. `user` asks the kernel, so it is called only if it matters."""
+    return [target for target in targets if target.only_user is None or target.only_user == user()]
