@@ -1,4 +1,4 @@
-"""Splits the output of an application's parts into lines, sanitizes them for a terminal, and keeps rotating logs."""
+"""Keeps the output of an application's parts in rotating logs, and sanitizes text for a terminal."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-#: Bytes. A part has two log files of at most MAX_LOG_SIZE. A line longer than MAX_LINE is split.
-MAX_LOG_SIZE, MAX_LINE = 4 << 20, 16 << 10
+#: Bytes. A part has two log files of at most MAX_LOG_SIZE.
+MAX_LOG_SIZE = 4 << 20
 
 COLOR = re.compile(r"\x1b\[[0-9;:]*m")
-_ESCAPE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]P^_X][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]")
-_CONTROL = re.compile(r"(?!\x1b\[[0-9;:]*m)[\x00-\x08\x0a-\x1f\x7f-\x9f]")
+ESCAPE = re.compile(r"\x1b\[[0-?]*[ -/]*[@-~]|\x1b[\]P^_X][^\x07\x1b]*(?:\x07|\x1b\\)?|\x1b[ -/]*[0-~]")
+CONTROL = re.compile(r"(?!\x1b\[[0-9;:]*m)[\x00-\x08\x0a-\x1f\x7f-\x9f]")
 _OUTPUT_MARK, _NOTE_MARK = "|", "*"
 
 
@@ -30,22 +30,12 @@ class LogLine(NamedTuple):
     is_note: bool = False
 
 
-def split(data: bytes, *, final: bool = False) -> tuple[list[str], bytes]:
-    """Return the complete lines in `data`, and the remaining bytes. With `final`, the remainder is a line too."""
-    *lines, rest = data.split(b"\n")
-    if rest and (final or len(rest) >= MAX_LINE):
-        lines, rest = [*lines, rest], b""
-    texts = (line.decode(errors="replace") for line in lines)
-    pieces = (text[offset : offset + MAX_LINE] for text in texts for offset in range(0, len(text) or 1, MAX_LINE))
-    return [clean(piece) for piece in pieces], rest
-
-
 def clean(text: str) -> str:
-    """Remove control sequences, so that no part can clear the shared screen. Keep colours and a progress bar's end."""
+    """Remove control sequences, except colours, so that a message cannot clear the shared screen."""
     if text.isprintable():
         return text
-    text = _ESCAPE.sub(lambda match: match[0] if COLOR.fullmatch(match[0]) else "", text)
-    return _CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2])
+    text = ESCAPE.sub(lambda match: match[0] if COLOR.fullmatch(match[0]) else "", text)
+    return CONTROL.sub("", text.rstrip("\r").rpartition("\r")[2])
 
 
 def append(directory: Path, key: str, lines: Iterable[LogLine]) -> None:

@@ -8,16 +8,16 @@ import subprocess
 import termios
 import time
 import tty
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from appswitch.app import logs, status
+from appswitch.app import status
 from appswitch.app.plan import Part
 from appswitch.app.process_tree import ProcessTree
 from appswitch.app.readiness import ObservedProgram
 from appswitch.app.runner.rules import CpuActivity
+from appswitch.app.runner.screen import COLUMNS, ROWS, Screen
 from appswitch.app.status import InstanceStatus
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
@@ -26,11 +26,8 @@ from appswitch.model.link_names import link_url
 
 #: Seconds until an unfinished line, such as a prompt, is reported.
 _FLUSH_DELAY = 1.0
-_TERMINAL_SIZE = (40, 120)  # rows and columns
 #: Limits the reads after an exit, because a leftover process may keep writing.
 _MAX_FINAL_READS = 256
-#: The lines of output that are kept to explain a failure.
-MAX_LAST_LINES = 20
 
 
 class PartProcess:
@@ -52,7 +49,7 @@ class PartProcess:
         on_exit: Callable[[], None],
     ) -> None:
         self._loop, self._on_lines, self._on_exit, self.env = loop, on_lines, on_exit, env
-        self._partial_line, self._flush_timer = b"", Timer(loop, lambda: self._emit(b"", final=True))
+        self.screen, self._flush_timer = Screen(), Timer(loop, self._flush)
         with ExitStack() as undo:
             self._output_fd, writer = _open_terminal()
             undo.callback(os.close, self._output_fd)
@@ -103,22 +100,24 @@ class PartProcess:
             data = b""
         if not data:
             self._loop.forget(self._output_fd)
-        self._emit(data)
+        lines = self.screen.feed(data)
+        if lines or self.screen.is_animating or not self.screen.has_unreported_text:
+            self._flush_timer.cancel()
+        if self.screen.has_unreported_text and not self._flush_timer.pending:
+            self._flush_timer.start(_FLUSH_DELAY)
+        if lines:
+            self._on_lines(lines)
         return bool(data)
 
     def _drain(self) -> None:
         for _ in range(_MAX_FINAL_READS):
             if not self._read():
                 break
-        self._emit(b"", final=True)
+        self._flush()
 
-    def _emit(self, data: bytes, *, final: bool = False) -> None:
-        lines, self._partial_line = logs.split(self._partial_line + data, final=final)
-        if lines or not self._partial_line:
-            self._flush_timer.cancel()
-        if self._partial_line and not self._flush_timer.pending:
-            self._flush_timer.start(_FLUSH_DELAY)
-        if lines:
+    def _flush(self) -> None:
+        self._flush_timer.cancel()
+        if lines := self.screen.flush():
             self._on_lines(lines)
 
 
@@ -136,7 +135,6 @@ class PartInstance:
     restart_at: float = 0.0
     slow_start_reported: bool = False
     opened: dict[int, bool] = field(default_factory=dict)  # of a Procfile: whether each port tried could be opened
-    output: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_LAST_LINES))
     last_lines: tuple[str, ...] = ()
     notices: list[str] = field(default_factory=list)  # from the switch, about the current process
     hints: tuple[str, ...] = ()
@@ -176,5 +174,5 @@ def _open_terminal() -> tuple[int, int]:
     except OSError:
         return os.pipe()
     tty.setraw(writer)
-    termios.tcsetwinsize(writer, _TERMINAL_SIZE)
+    termios.tcsetwinsize(writer, (ROWS, COLUMNS))
     return reader, writer

@@ -307,7 +307,6 @@ class Runner:
     def _start(self, instance: PartInstance) -> None:
         part = instance.part
         instance.activity, instance.slow_start_reported, instance.opened = None, False, {}
-        instance.output.clear()
         instance.notices.clear()
         try:
             instance.child = PartProcess(
@@ -340,8 +339,7 @@ class Runner:
             instance.failures = 0
         text = f"{state}: {detail}" if detail else state
         if state in (status.FAILED, status.RESTARTING):
-            instance.last_lines = tuple(instance.output)
-            instance.hints = tuple(instance.notices)
+            instance.last_lines, instance.hints = child.screen.last_lines(), tuple(instance.notices)
             instance.failures += 1
         if state == status.RESTARTING:
             delay = rules.restart_delay(instance.failures)
@@ -395,6 +393,5 @@ class Runner:
                 self._report(instance.part.key, instance.name, text)
 
     def _on_lines(self, instance: PartInstance, texts: list[str]) -> None:
-        instance.output.extend(texts)
         now = time.time()
         self._log(instance.part.key, [LogLine(now, instance.name, text) for text in texts])
