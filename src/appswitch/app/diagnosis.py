@@ -11,6 +11,7 @@ from appswitch.app.file.document import COMMAND_PART
 from appswitch.app.readiness import Observation, ObservedProgram
 from appswitch.app.state import CopyRecord
 from appswitch.app.status import InstanceStatus
+from appswitch.model.link_names import link_url
 from appswitch.model.states import DENIED, DRAINING, UNHEALTHY
 
 _ORPHANED_DETAIL = "its runner was killed: use `appswitch app up` or `down`"
@@ -67,4 +68,5 @@ def _unrecorded_status(program: ObservedProgram, application: str) -> InstanceSt
     key = "/".join([*reversed(subdomains), part])
     state = status.ORPHANED if program.managed else status.RUNNING
     detail = _ORPHANED_DETAIL if program.managed else "by systemd or app exec"
-    return InstanceStatus(key, key, f"{host}/{part}", (), state, detail, program.pid)
+    urls = [program.link(link_url(host, port)) for port in program.opens or ()]
+    return InstanceStatus(key, key, f"{host}/{part}", (), state, detail, program.pid, urls=urls)

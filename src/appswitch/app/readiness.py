@@ -40,6 +40,7 @@ class ObservedProgram(NamedTuple):
     link_host: str | None = None
     localhost: list[int] | None = None  # the ports of the host that lead to it without a link's name
     port_warnings: list[str] | None = None  # about its ports of `expose` that other copies have
+    opens: list[int] | None = None  # the host's ports that are opened for it
 
     def link(self, url: str) -> str:
         """Correct one of its links: it has the full name if another program has the label, or the switch is older."""

@@ -53,3 +53,12 @@ def unsettled(rows: Iterable[InstanceStatus], keys: Collection[str]) -> list[Ins
     """Return the instances of these parts that may still become ready."""
     transitional = (WAITING, STARTING, RESTARTING, STOPPING)
     return [row for row in rows if row.key in keys and row.state in transitional and not row.has_failed]
+
+
+def links(rows: Iterable[InstanceStatus]) -> dict[str, str]:
+    """Map the links of the ready instances to the names of the instances that have them first."""
+    found: dict[str, str] = {}
+    for row in rows:
+        for link in row.urls if row.state == READY else ():
+            found.setdefault(link, row.name)
+    return found

@@ -60,9 +60,26 @@ def fitted_table(
     cells = [list(map(printable, row)) for row in rows]
     empty = {name for index, name in enumerate(header) if all(row[index] == "-" for row in cells)}
     drop_order = [name for name in optional + droppable if name in empty]
-    drop_order += [name for name in droppable if name not in empty]
+    drop_order += _least_distinctive_first(header, cells, [name for name in droppable if name not in empty])
     sizes = _fit_columns(header, _widths([header, *cells]), drop_order, width)
     return table([header[index] for index in sizes], [_truncate(row, sizes) for row in cells], width)
+
+
+def _least_distinctive_first(header: Sequence[str], cells: Sequence[Sequence[str]], names: list[str]) -> list[str]:
+    """Move to the end of `names` the columns without which different rows would look the same."""
+
+    def count_distinct(columns: list[int]) -> int:
+        return len({tuple(row[index] for index in columns) for row in cells})
+
+    kept, needed = [index for index, name in enumerate(header) if name != "AGE"], []  # an age identifies nothing
+    count = count_distinct(kept)
+    for name in names:
+        others = [index for index in kept if header[index] != name]
+        if count_distinct(others) < count:
+            needed.append(name)
+        else:
+            kept = others
+    return [name for name in names if name not in needed] + needed
 
 
 def _fit_columns(
@@ -147,9 +164,9 @@ def _wrap_row(row: Sequence[str], widths: Sequence[int], width: int) -> str:
 
 def printable(value: object) -> str:
     """Format one cell. An empty value becomes `-`. Control characters are escaped, so a terminal cannot act on them."""
-    if value is None or value == "" or value == []:
+    if value is None or value == "" or value in ([], ()):
         return "-"
-    text = ",".join(map(str, value)) if isinstance(value, list) else str(value)
+    text = ",".join(map(str, value)) if isinstance(value, list | tuple) else str(value)
     if text.isprintable():
         return text
     return "".join(char if char.isprintable() else repr(char)[1:-1] for char in text)

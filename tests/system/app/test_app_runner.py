@@ -3,13 +3,14 @@
 import os
 import pty
 import re
+import select
 import signal
 from functools import partial
 
 import pytest
 
 from appswitch.app.logs import MAX_LOG_SIZE
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from system.app.fixtures import folder_on, own_host
 from system.app.folders import browse
 
@@ -113,17 +114,21 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
         CHAIN
         + r"""
     [noisy]
-    once = '''printf '\033[2J\033]0;title\007\033[31mred\033[0m\n10%%\r100%%\nno newline' '''
+    once = '''printf '\n\n\n\033[2J\033]0;title\007\033[31mred\033[0m\n10%%\r100%%\nno newline' '''
     """,
     )
     ours, terminal = pty.openpty()
     up = shop.start("up", stdout=terminal, env={"TERM": "xterm"})
     os.close(terminal)
-    shop.wait_state("web", "ready")
+    text, last = b"", b"\x1b[1mhttp://colour.localhost:5173\x1b[0m\r\n\r\n"
+    while last not in text:
+        assert select.select([ours], [], [], DEADLINE)[0], text
+        text += os.read(ours, 65536)
+    assert re.search(rb"colour is up:\S+\r\n  \S+web +\S+  " + re.escape(last), text)
+    assert "\x1b[32mready\x1b[0m" in shop.app("ps", env={"FORCE_COLOR": "1"}).stdout
     up.send_signal(signal.SIGINT)
     assert up.wait() == 0, up
     with open(ours, "rb", buffering=0) as screen:
-        text = b""
         with pytest.raises(OSError):  # noqa: PT012 (EIO is a terminal's end)
             while True:
                 text += screen.read(65536)

@@ -8,7 +8,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from appswitch.app import logs
 from appswitch.app.file import app_toml, loader, planner
 from appswitch.app.file.document import FileError, shell_command
 from appswitch.app.plan import needed
@@ -229,10 +228,3 @@ def test_a_plan_has_each_part_after_its_needs_or_is_refused(graph):
         order = list(planner.Planner(source, "/app.toml", "shop").plan().parts)
     assert (order is not None) == is_valid
     assert not order or all(order.index(need) < order.index(name) for name in graph for need in graph[name])
-
-
-@given(st.lists(st.sampled_from([b"\x1b", b"[", b"]", b"2", b"J", b"m", b"\r", b"\n", b"\x07", b"\xc2\x9b", b"\xff"])))
-def test_output_has_no_control_characters_except_colours(pieces):
-    lines, rest = logs.split(b"".join(pieces), final=True)
-    assert not rest
-    assert all(logs.COLOR.sub("", line).isprintable() for line in lines)

@@ -57,7 +57,7 @@ class Screen:
         self._is_redrawn = False  # the cursor has moved back in this line
         self._is_flushed = False  # the start of this line has been reported already
         self._empty_lines: int | None = None  # those since the last text; None if they are to be dropped
-        self._rows: deque[_ScreenRow] = deque(maxlen=ROWS)  # those above the cursor
+        self._rows: deque[_ScreenRow] = deque(maxlen=3 * ROWS)  # above the cursor, even after a screen of newlines
         self._erased: dict[str, _ScreenRow] = {}  # the rows that are being redrawn, by their words
         self._rows_to_redraw = 0
         self._is_erasing = False  # no row has been written since the cursor moved up
@@ -167,7 +167,7 @@ class Screen:
         self._erase_line()
         for row in self._rows:
             row.is_frame = False
-        self._move_up(ROWS)
+        self._move_up(len(self._rows))
         self._rows_to_redraw, self._empty_lines = 0, None
 
     def _move_up(self, count: int) -> None:

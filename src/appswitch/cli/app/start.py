@@ -29,6 +29,8 @@ from appswitch.model.link_names import link_url
 from appswitch.text import system_text
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
+#: Seconds. The list of links follows a pause in the output, so that it comes after the servers' own greetings.
+_PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 
 
 def up(values: Values, args: list[str]) -> int:
@@ -131,7 +133,7 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
         session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         has_problems = request.report_problems(timeout)
-        for link in dict.fromkeys(link for row in session.rows if row.state == status.READY for link in row.urls):
+        for link in status.links(session.rows):
             print_status(link)
         if has_problems and not session.is_closed:
             return print_stderr(f"{request.plan.name} stays up: see `appswitch app ps`, `logs` and `down`", 1)
@@ -144,13 +146,15 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     links = (link_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
     interrupt_times: list[float] = []
+    listed: dict[str, str] = {}
+    printed_at, own_keys = 0.0, set(request.keys)
     keys = None if all_parts else request.keys
 
     def on_lines(_: str, lines: list[LogLine]) -> None:
-        nonlocal pending_links
+        nonlocal pending_links, printed_at
         printer.write(pending_links)
         printer.lines(lines)
-        pending_links = ""
+        pending_links, printed_at = "", time.monotonic()
 
     def on_interrupt(*_: object) -> None:
         interrupt_times.append(time.monotonic())
@@ -165,9 +169,24 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         is_stopping = session.is_ending or any(row.state == status.STOPPING for row in session.rows)
         return bool(interrupt_times) and not is_stopping
 
+    def new_links() -> dict[str, str]:
+        """Return the links of the ready parts, if the start is over and one of them has not been listed yet."""
+        if interrupt_times or session.is_closed or session.is_ending or status.unsettled(session.rows, own_keys):
+            return {}
+        links = status.links(row for row in session.rows if row.key in own_keys)
+        return links if links.keys() - listed.keys() else {}
+
     with closing(request.open(on_lines, follow=keys)) as session, handling_signals(on_interrupt, INTERRUPTS):
         on_lines("", [])  # prints the links, even if no part has written anything yet
-        session.wait(has_stopped)
+        while not session.wait(has_stopped, 0):  # until the runner has answered Ctrl-C, or has exited
+            session.wait(lambda: has_stopped() or bool(new_links()))
+            deadline = time.monotonic() + _MAX_PAUSE_WAIT
+            while new_links() and (delay := min(printed_at + _PAUSE, deadline) - time.monotonic()) > 0:
+                session.wait(has_stopped, delay)
+            if ready_links := new_links():
+                listed |= ready_links
+                is_ok = all(row.is_ok for row in session.rows if row.key in own_keys)
+                printer.print_links(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_links)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed

@@ -19,10 +19,10 @@ from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
 from appswitch.cli.app.focus import warn_of_taken_ports
-from appswitch.cli.app.output import Printer
-from appswitch.cli.main import print_stderr
+from appswitch.cli.app.output import Printer, color_states, has_color
+from appswitch.cli.main import print_result, print_stderr
 from appswitch.cli.options import UsageError, Values
-from appswitch.cli.output import Row, report
+from appswitch.cli.output import Row, report, table, terminal_width
 from appswitch.control.errors import SwitchError
 from appswitch.model.link_names import link_url
 from appswitch.text.number import whole
@@ -55,7 +55,10 @@ def _focus_cell(row: Row) -> str:
 
 
 def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
-    return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
+    header, cells = [name.upper() for name in columns], [[row[name] for name in columns] for row in rows]
+    if "state" in columns and values.one("--output") != "json" and has_color(1):
+        return print_result(color_states(table(header, cells, terminal_width())))
+    return report(values, rows, header, cells)
 
 
 def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:

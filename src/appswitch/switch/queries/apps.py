@@ -103,4 +103,5 @@ def _program_row(table: Table, entry: ProgramEntry, focus: FocusState) -> Row:
         "denial": denial and denial.rule,
         "link_host": identity.name and assigned_host(identity.name, focus.labels),
         "localhost": _localhost_ports(entry, focus),
+        "opens": [opening.host_port for opening in entry.options.open],
     }

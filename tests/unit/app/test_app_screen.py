@@ -1,0 +1,107 @@
+"""What the log and the report of a failure keep of a part's terminal output, and the colours of `app ps`."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from appswitch.app import logs
+from appswitch.app.runner.screen import MAX_LINE, Screen
+from appswitch.cli.app.output import color_states
+from appswitch.cli.output import fitted_table, table
+
+#: A second without output.
+PAUSE = None
+VITE_CLEARS = "\n" * 39 + "\x1b[1;1H\x1b[0J"
+NPM_ERASES = "\x1b[1G\x1b[0K"
+ERASE_TWO_LINES = "\x1b[2K\x1b[1A\x1b[2K\x1b[1A\x1b[2K\x1b[G"
+
+
+def run(pieces, size=1 << 20):
+    """The log and the last lines of a process whose output is read in chunks of this size."""
+    screen, lines = Screen(), []
+    for piece in (*pieces, PAUSE):
+        if piece is PAUSE:
+            lines += screen.flush()
+            continue
+        data = piece.encode() if isinstance(piece, str) else piece
+        for start in range(0, len(data), size):
+            lines += screen.feed(data[start : start + size])
+    return lines, list(screen.last_lines())
+
+
+CASES = {
+    "plain": (
+        ["a\r\n\r\n\n\x1b[31mb\x1b[0m\n|\n-\n⠓⠊\na\na"],
+        ["a", "", "", "\x1b[31mb\x1b[0m", "|", "-", "⠓⠊", "a", "a"],
+    ),
+    "vite": (
+        ["\n> vite\n\n", VITE_CLEARS, "\nready\n", VITE_CLEARS, "hmr update\n"],
+        ["> vite", "ready", "hmr update"],
+    ),
+    "vite on a busy machine": (["a\n", "\n" * 39, PAUSE, "\x1b[1;1H\x1b[0J\nb\n"], ["a", "b"]),
+    "the same error again": (["error\n", PAUSE, VITE_CLEARS, "error\n"], ["error", "error"]),
+    "clear": (["a\n\n\x1b[H\x1b[2J\x1b[3J\nb\n\n\x1bc\nc\x1b[2Jd\n"], ["a", "b", "c", "d"]),
+    "newlines alone": (["a" + "\n" * 100 + "b\n"], ["a", "b"]),
+    "npm": (["⠙", PAUSE, NPM_ERASES, "⠹", PAUSE, NPM_ERASES, "\nadded 15\n⠼", PAUSE, NPM_ERASES], ["added 15"]),
+    "npm's other spinner": (["\\", PAUSE, NPM_ERASES, "|", NPM_ERASES, "added 15\n/"], ["added 15"]),
+    "a child writes after a spinner": (["⠙", "error\n", NPM_ERASES, "⠹\n"], ["error"]),
+    "backspaces": (["wait -\b\\\b|\b/\bdone\n"], ["wait done"]),
+    "a progress bar": (["10%\r", "20%\r", "100%\r\n"], ["100%"]),
+    "a slow spinner": (["\r⠙ Building", PAUSE, "\r⠹ Building", PAUSE, "\r\x1b[KBuilt\n"], ["Building", "Built"]),
+    "an erased spinner": (["a\n⠙ Building\r\x1b[K\nb\n"], ["a", "b"]),
+    "a prompt": (["Go on? ", PAUSE, "\nyes\n"], ["Go on? ", "yes"]),
+    "two lines": (
+        [f"{ERASE_TWO_LINES * (n > 0)}⠙ Building\n{n} of 50\n" for n in range(51)] + ["end\n"],
+        ["Building", "0 of 50", "50 of 50", "end"],
+    ),
+    "a title and a link": (["\x1b]0;title\x07\x1b]8;;http://a\x1b\\a\x1b]8;;\x1b\\\n"], ["a"]),
+}
+
+
+@pytest.mark.parametrize(("pieces", "expected"), CASES.values(), ids=CASES)
+def test_the_log_has_the_text_however_it_is_read(pieces, expected):
+    assert run(pieces)[0] == run(pieces, 1)[0] == expected
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        [VITE_CLEARS],
+        ["\n\n", PAUSE],
+        [VITE_CLEARS, "waiting {number}s\n", PAUSE],
+        ["\r⠙ {word}", PAUSE],
+        [ERASE_TWO_LINES, "building\n{word}\n"],
+    ],
+)
+def test_no_animation_pushes_an_error_out_of_the_last_lines(frame):
+    frames = [piece and piece.format(number=n, word="x" * n) for n in range(1, 100) for piece in frame]
+    last_lines = run(["the error\nfirst\nframe\n", *frames, "\ngiving up\n"])[1]
+    assert (last_lines[0], last_lines[-1]) == ("the error", "giving up")
+    assert len(last_lines) <= 6
+
+
+def test_a_long_line_is_split():
+    assert list(map(len, run(["x" * (2 * MAX_LINE + 1)], 1000)[0])) == [MAX_LINE, MAX_LINE, 1]
+
+
+@given(st.lists(st.sampled_from([*(bytes([byte]) for byte in b"\x1b[]2JmAHK\r\n\b\x07\xff"), b"\xc2\x9b", PAUSE])))
+def test_output_has_no_control_characters_except_colours(pieces):
+    lines, last_lines = run(pieces)
+    assert all(logs.COLOR.sub("", line).isprintable() for line in lines + last_lines)
+
+
+def test_states_are_coloured_and_stay_aligned():
+    rows = [["ready", "ready", (), ""], ["db", "failed", ("a", "b"), "it was not ready after a long time"]]
+    plain = table(["PART", "STATE", "LINKS", "DETAIL"], rows, 40)
+    colored = color_states(plain)
+    assert logs.COLOR.sub("", colored) == plain
+    assert colored.split("\n")[1:] == [
+        "ready  \x1b[32mready\x1b[0m   -      -",
+        "db     \x1b[31mfailed\x1b[0m  a,b    it was not ready",
+        "                      after a long time",
+    ]
+
+
+def test_a_narrow_table_keeps_the_column_that_tells_rows_apart():
+    rows = [["shop/db", "100.64.0.1", bound] for bound in ("0.0.0.0", "::")]
+    assert fitted_table(["NAME", "VIP", "BOUND"], rows, ["BOUND", "VIP"], 20, []).split()[:2] == ["NAME", "BOUND"]
