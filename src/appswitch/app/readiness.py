@@ -7,8 +7,8 @@ process that starts the parts. A *marker* is a name that is registered only to a
 from __future__ import annotations
 
 import os
-from collections.abc import Iterable
-from typing import NamedTuple
+from collections.abc import Iterable, Mapping
+from typing import Any, NamedTuple
 
 from appswitch.app.file.document import AUTO, EXTERNAL, LISTEN, ONCE, RUN, START
 from appswitch.app.plan import Part, Plan
@@ -38,9 +38,9 @@ class ObservedProgram(NamedTuple):
     denial: str | None = None  # says which of its claims the policy reserves for others
     # Older switches send none of these.
     link_host: str | None = None
-    localhost: list[int] | None = None  # the ports of the host that lead to it without a link's name
-    port_warnings: list[str] | None = None  # about its ports of `expose` that other copies have
-    opens: list[int] | None = None  # the host's ports that are opened for it
+    localhost: tuple[int, ...] | None = None  # the ports of the host that lead to it without a link's name
+    port_warnings: tuple[str, ...] | None = None  # about its ports of `expose` that other copies have
+    opens: tuple[int, ...] | None = None  # the host's ports that are opened for it
 
     def link(self, url: str) -> str:
         """Correct one of its links: it has the full name if another program has the label, or the switch is older."""
@@ -84,13 +84,19 @@ def observe(run_dir: RunDir, copy_digest: str, names: Iterable[str] = ()) -> Obs
     focus = reply.get("focus", {})
     return Observation(
         reply["cluster"],
-        tuple(ObservedProgram(*map(row.get, ObservedProgram._fields)) for row in reply["programs"]),
+        tuple(map(_program, reply["programs"])),
         tuple(ObservedListener(*map(row.get, ObservedListener._fields)) for row in reply["services"]),
         reply["hosts"],
         tuple(reply["stopped"]),
         focus.get("focused", False),
         tuple((port, why) for port, why in focus.get("taken", ())),
     )
+
+
+def _program(row: Mapping[str, Any]) -> ObservedProgram:
+    """Convert a row of the switch's reply. Its lists become tuples, because programs are used as keys."""
+    values: list[Any] = [row.get(field) for field in ObservedProgram._fields]
+    return ObservedProgram._make(tuple(value) if isinstance(value, list) else value for value in values)
 
 
 def names_of(plan: Plan) -> list[str]:

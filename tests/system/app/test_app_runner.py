@@ -128,10 +128,9 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     assert "\x1b[32mready\x1b[0m" in shop.app("ps", env={"FORCE_COLOR": "1"}).stdout
     up.send_signal(signal.SIGINT)
     assert up.wait() == 0, up
-    with open(ours, "rb", buffering=0) as screen:
-        with pytest.raises(OSError):  # noqa: PT012 (EIO is a terminal's end)
-            while True:
-                text += screen.read(65536)
+    with open(ours, "rb", buffering=0) as screen, pytest.raises(OSError):  # noqa: PT012 (EIO is a terminal's end)
+        while True:
+            text += screen.read(65536)
     assert shop.events("stopped") == ["web", "api", "db"]
     assert shop.parts_left() == []
     assert text.startswith(b"http://colour.localhost:5173\r\n")
@@ -141,6 +140,17 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     shown = re.findall(rb"noisy +\|\x1b\[0m (.*)\x1b\[0m\r\n", text)
     assert shown == [b"\x1b[31mred\x1b[0m", b"100%", b"no newline"]
     assert "\x1b" not in shop.app("logs").stdout
+
+
+@pytest.mark.slow
+def test_ps_shows_the_link_of_a_part_under_exec(folder):
+    shop = folder("byhand", '[web]\nrun = "SERVE 5173"\nopen = 5173\n[db]\nrun = "SERVE 6379"')
+    for part in ("web", "db"):
+        shop.start("exec", part)
+        shop.wait_state(part, "running")
+    table = shop.app("ps").stdout
+    assert "http://byhand.localhost:5173" in table
+    assert "()" not in table
 
 
 def test_a_failing_part_is_shown_with_its_last_lines_and_the_others_go_on(folder):

@@ -88,7 +88,7 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
             "ports": ports.get(row.pid or 0, []),
             "links": row.urls,
             "focused": bool(observed and observed.focused),
-            "localhost": localhost.get(row.pid or 0) or [],
+            "localhost": list(localhost.get(row.pid or 0) or ()),
         }
         for row in diagnosis.diagnose_copy(record, observed, has_runner=copy.has_runner())
     ]
