@@ -170,6 +170,7 @@ def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, pyt
     for egress in ("deny", "gateway"):
         answers = ask(roots_host, python, "127.0.0.1:5432", "7000", options=[*every, "--egress", egress])
         assert answers == ["PermissionError", REFUSED]
+        assert f"--egress {egress}" in last_flow(roots_host, 5432)["rule"]
     apply(roots_host, rule("deny", "name = 'barred'", "outside = true"))
     assert ask(roots_host, python, "127.0.0.1:5432", options=every, name="barred") == ["PermissionError"]
     assert roots_host.cli("denials", "-o", "json")[-1]["service"] == "outside"
@@ -180,6 +181,13 @@ def test_host_ports_are_outside_destinations(folder_on, roots_host, machine, pyt
     dnat = f"ip daddr 127.0.0.1 tcp dport 5433 dnat to {roots_host.address}:15432"
     roots_host.namespace.do("nft", "-f", "-", text=table % dnat)
     assert ask(roots_host, python, "5433", options=every) == ["machine"]
+
+    other = folder_on(roots_host, "other", '[db]\nrun = "SERVE 9000"\nready = 9000\n')
+    other.app("up", "-d")
+    other.app("focus")
+    wait_until(lambda: ":9000 " in roots_host.namespace.do("ss", "-Hltn"), lambda: "the forwarded port")
+    assert ask(roots_host, python, "127.0.0.1:9000", options=every) == [REFUSED]
+    assert "leads to a program under AppSwitch" in last_flow(roots_host, 9000)["rule"]
 
     refused = roots_host.check(["true"], options=[*every, "--generator", "kernel"], user=modes.MYSELF, status=125)
     assert "cannot be used with --host-port" in refused.stderr

@@ -52,7 +52,7 @@ ALWAYS_PRESENT = {
         SO_TYPE SocketKind TCP_CONGESTION TCP_CORK TCP_DEFER_ACCEPT TCP_FASTOPEN TCP_INFO TCP_KEEPCNT TCP_KEEPIDLE
         TCP_KEEPINTVL TCP_MAXSEG TCP_NODELAY TCP_QUICKACK TCP_USER_TIMEOUT create_connection create_server dup
         getaddrinfo gethostname has_dualstack_ipv6 htons if_indextoname if_nametoindex inet_aton inet_ntoa inet_ntop
-        inet_pton recv_fds send_fds sethostname socket socketpair
+        CMSG_LEN SCM_CREDENTIALS inet_pton recv_fds send_fds sethostname socket socketpair
     """,
     "termios": "FIONREAD TCSAFLUSH error tcgetattr tcsetattr tcsetwinsize",
     "time": """

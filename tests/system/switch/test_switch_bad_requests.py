@@ -200,6 +200,7 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "inspect": {"target": "x"},
         "resolve": {"target": "x"},
         "app": {"file": "x", "names": []},
+        "forget_ports": {"file": "x", "parts": [], "ports": []},
         "hosts_running": {"name": "x"},
         "hosts": {"request": {}},
         "policy": {"action": "history"},
