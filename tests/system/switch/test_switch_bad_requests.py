@@ -201,6 +201,8 @@ def test_every_type_of_request_has_a_handler(switch: Switch) -> None:
         "resolve": {"target": "x"},
         "app": {"file": "x", "names": []},
         "forget_ports": {"file": "x", "parts": [], "ports": []},
+        "focus": {"file": "x"},
+        "reserve_names": {"names": []},
         "hosts_running": {"name": "x"},
         "hosts": {"request": {}},
         "policy": {"action": "history"},
