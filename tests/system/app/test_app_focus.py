@@ -119,6 +119,7 @@ def test_localhost_follows_the_focus(new_laptop):
         assert (laptop.get(), laptop.say(5432, b".")) == ("fix.shop", "fix.shop .")
         assert laptop.say(3306, b"").startswith("fix.shop greets")
 
+    assert laptop.say(3306, b"GET / HTTP/1.0\r\n\r\n").startswith("fix.shop greets")  # a stray browser
     check_focus()
     assert plain.recv(1) == b""  # so that a reload shows the other copy
     session.sendall(b"\0")

@@ -17,7 +17,6 @@ import select
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import partial
 from socket import MSG_DONTWAIT, MSG_NOSIGNAL, MSG_PEEK, SHUT_WR, SO_LINGER, SOL_SOCKET
 from typing import NamedTuple
 
@@ -92,7 +91,7 @@ class OpenedPorts:
         self._queued: _Stage = {}
         self._refused: _Stage = {}
         self._targets = OpenedTargets(worker.table)
-        #: Whether a listener's server speaks first, by cookie. It does not if it has been sent HTTP or TLS.
+        #: Whether a listener's server speaks first, by cookie. It probably does not if it has been sent HTTP or TLS.
         self._speaks_first: dict[int, bool] = {}
 
     def add(self, number: int, endpoint: PublishedSocket, fd: int) -> None:
@@ -208,7 +207,7 @@ class OpenedPorts:
     def _focused(self, client: _Client) -> OpenedService | None:
         return self._targets.focused(client.host_port, self._user(client))
 
-    def _on_pause(self, client: _Client) -> None:
+    def _on_pause(self, client: _Client, *, is_long: bool = False) -> None:
         """Handle a client that has sent nothing for a while, or only something that might still become a request."""
         has_data = bool(_unread(client.sock))
         if self._peek(client, events=0) or client.is_web or (service := self._focused(client)) is None:
@@ -217,10 +216,12 @@ class OpenedPorts:
         learned = {self._speaks_first.get(row.cookie) for row in rows}
         if has_data or learned == {True}:
             self._on_other_protocol(client)
-        elif not rows:  # the server may be restarting
-            client.pause_timer = self._events.call_later(_PAUSE, lambda: self._on_pause(client))
-        elif False not in learned and client.stand_in is None:
+        elif not rows or (False in learned and not is_long):  # the server may be restarting, or the client a browser
+            client.pause_timer = self._events.call_later(_PAUSE, lambda: self._on_pause(client, is_long=True))
+        elif client.stand_in is None:
             self._connect_stand_in(client, self._worker.flows.admit_outsider(client.address, rows))
+            if False in learned:  # try briefly anyway, because a browser may have strayed to a database
+                client.pause_timer = self._events.call_later(_PAUSE, lambda: self._withdraw_stand_in(client))
 
     def _connect_stand_in(self, client: _Client, rows: list[Service]) -> None:
         try:
@@ -240,6 +241,12 @@ class OpenedPorts:
             self._events.unwatch(client.stand_in.sock, client.stand_in.handle)
             client.stand_in.sock.close()
             client.stand_in = None
+
+    def _withdraw_stand_in(self, client: _Client) -> None:
+        """Close a stand-in, which would block a web server that handles one connection at a time. The client waits."""
+        if client.stand_in is not None:
+            self._drop_stand_in(client)
+            client.timer = self._events.call_later(TIMEOUT, lambda: self._close(client))
 
     def _on_greeting(self, client: _Client) -> None:
         """Handle data or the end of the connection at a client's stand-in."""
@@ -267,11 +274,10 @@ class OpenedPorts:
         if len(self._speaks_first) > _MAX_LEARNED:
             self._speaks_first.clear()
         self._speaks_first.update(dict.fromkeys(listeners, speaks_first))
-        if not speaks_first:  # a stand-in would block a server that handles one connection at a time
+        if not speaks_first:
             for other in self._reading:
                 if other.stand_in is not None and not set(listeners).isdisjoint(other.stand_in.listeners):
-                    self._drop_stand_in(other)
-                    other.timer = self._events.call_later(TIMEOUT, partial(self._close, other))
+                    self._withdraw_stand_in(other)
 
     # delivery ---------------------------------------------------------------------------------------
 
