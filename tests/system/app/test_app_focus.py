@@ -179,6 +179,11 @@ def test_copies_of_a_released_switch_get_the_focus(new_laptop, appswitch_command
     assert (laptop.get("fix-shop.localhost"), laptop.get(), laptop.get(port=4000)) == ("fix-shop", "shop", "fix-shop")
     assert second.ps()["web"]["links"] == ["http://fix.shop.localhost:3000"]
 
+    plain = laptop.connect(3000)
+    assert get(plain) == "shop"
+    second.app("focus")
+    assert (plain.recv(1), laptop.get(), laptop.get(port=4000)) == (b"", "fix.shop", "fix-shop")
+
     # A new switch learns the names of stopped copies.
     for folder in (first, second, other):
         folder.app("down")
