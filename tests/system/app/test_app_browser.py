@@ -138,9 +138,10 @@ def test_two_worktrees_run_side_by_side(
         fix.order("user=bob")
         assert (main.state(), fix.state()) == ((2, "user=ann"), (1, "user=bob"))
 
-        # The control: a cookie that is set for the parent domain does arrive at the other copy.
+        # The control: a cookie that is set for the parent domain arrives only at the other copy's full name.
         main.order("user=eve&domain=shop.localhost")
-        assert fix.state() == (1, "user=bob; user=eve")
+        assert fix.state() == (1, "user=bob")
+        assert Tab(browser, "http://fix.shop.localhost:5173").state() == (1, "user=eve")
 
         for tab, folder in ((fix, fix_folder), (main, main_folder)):
             (folder / "title.js").write_text(f'export const title = "edited in {folder.name}";\n')
