@@ -16,7 +16,7 @@ from selenium.webdriver.common.keys import Keys
 from appswitch.client import ApiError
 from appswitch.switch.api.web import HttpServer
 from appswitch.ui.site import MapSite
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from system.api.browser import Browser
 from system.api.shop import Shop
 
@@ -253,6 +253,52 @@ def test_many_addresses_do_not_crowd_out_a_service(browser: Browser) -> None:
         for _ in range(2):
             browser.click(".box.group")
         assert "2001:db8::0" in browser.texts(NAMES)
+
+
+def test_copies_have_frames_with_links_and_the_page_says_that_it_loads(browser: Browser) -> None:
+    api, may_answer = LargeCluster(), threading.Event()
+    answer, row = api.get, api.documents["services"][0]
+    api.get = lambda *request: may_answer.wait(DEADLINE) and answer(*request)
+    parts = ["shop/web", "shop/db", "pay.shop/api", "fix.shop/web", "fix.shop/db", "a-blog-with-a-long-name/web"]
+    published = {
+        "shop/web": ["http://shop.localhost:5173", "0.0.0.0:80", "javascript:alert(1)//.localhost"],
+        "fix.shop/web": ["http://fix-shop.localhost:5173"],
+        parts[-1]: ["http://a-blog-with-a-long-name.localhost:4000"],
+    }
+    api.documents["status"] = {"cluster": None}
+    api.documents["services"] = [row | {"name": "mail"}] + [
+        row
+        | dict(zip(("name", "part"), label.split("/"), strict=True))
+        | {"tags": [f"app.file={label.removeprefix('pay.').split('/')[0]}"], "published": published.get(label, [])}
+        for label in parts
+    ]
+    calls = [("::1", "shop/web"), ("::1", "fix.shop/web"), ("shop/web", "shop/db"), ("shop/web", "pay.shop/api")]
+    calls += [("fix.shop/web", "fix.shop/db"), ("shop/web", "mail"), ("shop/db", "shop/db")]
+    link = api.documents["traffic"]["links"][0]
+    api.documents["traffic"]["links"] = [link | {"client": client, "service": service} for client, service in calls]
+    with served(api) as url:
+        browser.driver.get(url)
+        browser.wait("#loading:not([hidden])", "Loading")
+        assert browser.texts("#state") == ["loading"]
+        may_answer.set()
+        browser.wait(NAMES, "this machine")
+        assert browser.texts("#loading:not([hidden])") == []
+        assert not any("shop/db → shop/db" in text for text in browser.texts("aside .row"))
+        check_readable(browser)
+        inside = """[...document.querySelectorAll(".frame")].map((frame) => {
+            const outer = frame.querySelector("rect").getBoundingClientRect();
+            const isInside = ({ left, right, top, bottom }) =>
+                outer.left < left && right < outer.right && outer.top < top && bottom < outer.bottom;
+            return [...document.querySelectorAll(".frame .title, .frame a, .box .name")]
+                .filter((text) => isInside(text.getBoundingClientRect()))
+                .map((text) => text.getAttribute("href") ?? text.textContent);
+        })"""
+        assert browser.value(inside) == [
+            ["a-blog-with-a-long-name", *published[parts[-1]], parts[-1]],
+            ["fix.shop", "http://fix-shop.localhost:5173", "fix.shop/db", "fix.shop/web"],
+            ["shop", "http://shop.localhost:5173", "pay.shop/api", "shop/db", "shop/web"],
+        ]
+        assert browser.errors() == []
 
 
 def test_each_part_of_an_application_has_a_box(page: Browser, shop: Shop) -> None:

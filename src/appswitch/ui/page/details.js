@@ -3,7 +3,7 @@
 import { html } from "./dom.js";
 import { target, verdictColor } from "./flows.js";
 import { failureColor, failures, load } from "./map.js";
-import { byLoad, byWeight, collect, health, merge, unique } from "./model.js";
+import { byLoad, byWeight, collect, displayName, health, linksOf, merge, unique } from "./model.js";
 import { clock, commandLine, count, duration, joined, number, rate } from "./words.js";
 
 /** Rows of a section at most. */
@@ -57,9 +57,9 @@ const scope = (allHosts) => (allHosts ? ["--all-hosts"] : []);
 
 export function overview(nodes, { status, traffic: { links }, options }, allHosts) {
   const counted = (kind) => count(nodes.filter((node) => node.kind === kind).length, kind);
-  const pair = (link) => `${link.client} → ${link.service}`;
+  const pair = (link) => `${displayName(link.client, status)} → ${displayName(link.service, status)}`;
   const busy = links
-    .filter((link) => link.connects || link.open)
+    .filter((link) => (link.connects || link.open) && link.client !== link.service) // such as health checks
     .map((link) => ({ ...link, refusals: 0, denied: 0, unresolved: 0, reason: null }));
   return [
     html("h2", {}, allHosts ? "All hosts" : (status.cluster?.name ?? "This host")),
@@ -86,6 +86,7 @@ export function about(node, flows, { traffic, options }, allHosts) {
     html("div", { class: "spread" }, html("h2", {}, name), html("button", { "data-select": "", "aria-label": "Close" }, "✕")),
     html("p", { class: "muted" }, joined(node.role ?? kind, known?.vip, ...(node.addresses ?? []).slice(0, 3), ...unique(node.hosts).slice(0, 3))),
     figures(kind === "client" ? outgoing : incoming),
+    section("Links", linksOf([node]), (href) => html("a", { class: "row", href, target: "_blank", rel: "noopener noreferrer" }, href)),
     section("Tags", unique(node.tags), (tag) => html("button", { class: "tag", "data-search": tag }, tag)),
     linkSection("Called by", incoming, "client"),
     linkSection("Calls", outgoing, "service"),

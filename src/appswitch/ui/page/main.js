@@ -88,9 +88,10 @@ async function follow() {
 
 function render() {
   const { documents, problem, paused, trail } = state;
-  const word = problem ? "disconnected" : paused ? "paused" : "live";
+  const word = problem ? "disconnected" : paused ? "paused" : documents ? "live" : "loading";
   byId("state").className = word === "live" ? "live" : "";
   byId("problem").hidden = !problem;
+  byId("loading").hidden = word !== "loading";
   say("state", word);
   say("problem", problem);
   say("pause", paused ? "Resume" : "Pause");
@@ -109,6 +110,7 @@ function render() {
   const steps = trail.length ? ["All", ...trail.map((group) => `› ${group.name}`)] : [];
   update(byId("trail"), steps.map((name, depth) => html("button", { "data-depth": depth }, name)));
   byId("cluster").hidden = !documents.status.cluster;
+  byId("flows").classList.toggle("one-host", !documents.status.cluster);
   byId("empty").hidden = nodes.length > 0;
   byId("unmatched").hidden = !nodes.length || found.boxes.length > 0;
   const run = commandLine(["appswitch", "run", ...documents.options]);

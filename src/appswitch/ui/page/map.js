@@ -1,4 +1,4 @@
-// Draws boxes and arrows. They keep their places until one is added or removed.
+// Draws boxes, arrows and the frames of applications. They keep their places until one is added or removed.
 
 import { byId, svg, update } from "./dom.js";
 import { layOut } from "./layout.js";
@@ -8,28 +8,36 @@ import { count, joined, number, rate, shorten } from "./words.js";
 
 /** More boxes than this show only their names, and so do those that would not fit. */
 const CAPTIONS = 20;
+/** A frame shows this many links at most. */
+const LINKS = 4;
 const ruler = document.createElement("canvas").getContext("2d");
 let layout = null;
 let shape = "";
 
-export function draw({ boxes, arrows }, selected) {
+export function draw({ boxes, arrows, frames }, selected) {
+  for (const frame of frames) frame.heading = headingOf(frame);
   for (const box of boxes) Object.assign(box, describe(box));
   setSizes(boxes, boxes.length > CAPTIONS);
-  const next = JSON.stringify([boxes.map((box) => [box.key, box.width]), arrows.map((arrow) => arrow.key)]);
+  const next = JSON.stringify([
+    boxes.map((box) => [box.key, box.width]),
+    arrows.map((arrow) => arrow.key),
+    frames.map((frame) => [frame.key, frame.heading, frame.boxes.length]),
+  ]);
   if (next !== shape) {
-    [shape, layout] = [next, arrange(boxes, arrows, boxes.length > CAPTIONS)];
+    [shape, layout] = [next, arrange(boxes, arrows, frames, boxes.length > CAPTIONS)];
     setContent(layout);
   }
   setSizes(boxes, layout.compact);
   const chosen = boxes.find((box) => box.members.some((node) => node.name === selected));
+  update(byId("frames"), frames.map(drawFrame));
   update(byId("arrows"), arrows.map((arrow) => drawArrow(arrow, chosen)));
   update(byId("boxes"), boxes.map((box) => drawBox(box, chosen)));
 }
 
-function arrange(boxes, arrows, compact) {
+function arrange(boxes, arrows, frames, compact) {
   setSizes(boxes, compact);
-  const found = layOut(boxes, arrows, aspect());
-  return compact || fits(found) ? { ...found, compact } : arrange(boxes, arrows, true);
+  const found = layOut(boxes, arrows, frames, aspect());
+  return compact || fits(found) ? { ...found, compact } : arrange(boxes, arrows, frames, true);
 }
 
 function setSizes(boxes, compact) {
@@ -37,6 +45,12 @@ function setSizes(boxes, compact) {
     const widest = Math.max(measure(box.label, "600 14px"), compact ? 40 : Math.max(80, measure(box.caption, "11px")));
     Object.assign(box, { compact, width: 10 * Math.ceil(widest / 10) + 20, height: compact ? 26 : 48 });
   }
+}
+
+function headingOf({ name, links }) {
+  const [label, shown] = [shorten(name, 40), links.slice(0, LINKS)];
+  const widest = Math.max(measure(label, "600 15px"), ...shown.map((link) => measure(link, "12px")));
+  return { label, links: shown, width: Math.ceil(widest) + 28, height: 22 + 17 * shown.length };
 }
 
 function measure(text, font) {
@@ -48,11 +62,12 @@ function describe(box) {
   const states = box.members.map((node) => health(node.instances)).filter(({ text }) => text);
   const trouble = box.kind === "group" ? states.length && `${states.length} not up` : states[0]?.text;
   const color = states.length === box.members.length ? states[0].color : states.length ? "amber" : "";
-  return { label: `${trouble ? "! " : ""}${shorten(box.name, 30)}`, caption: joined(caption(box), trouble), color };
+  return { label: `${trouble ? "! " : ""}${shorten(box.kind === "group" ? box.name : box.members[0].label, 30)}`, caption: joined(caption(box), trouble), color };
 }
 
 function caption({ kind, members }) {
   if (kind === "group") return count(members.length, "member");
+  if (members[0].label !== members[0].name) return members[0].name;
   if (kind !== "service") return members[0].role ?? kind;
   const { instances } = members[0];
   const ports = unique(instances.map((row) => `:${row.port}`));
@@ -91,6 +106,19 @@ function drawBox(box, chosen) {
     outline(0),
     svg("text", { class: "name", y: compact ? 5 : -2 }, box.label),
     !compact && svg("text", { class: "caption", y: 14 }, box.caption),
+  );
+}
+
+function drawFrame({ key, heading }) {
+  const { x, y, width, height } = layout.places.get(key);
+  const link = (href, place) =>
+    svg("a", { href, target: "_blank", rel: "noopener noreferrer" }, svg("text", { x: 14, y: 41 + 17 * place }, href));
+  return svg(
+    "g",
+    { class: "frame", transform: `translate(${x - width / 2} ${y - height / 2})`, "data-key": key },
+    svg("rect", { width, height, rx: 12 }),
+    svg("text", { class: "title", x: 14, y: 23 }, heading.label),
+    heading.links.map(link),
   );
 }
 

@@ -73,6 +73,26 @@ function roleOf(links, range) {
 
 const labelOf = (row) => (row.part ? `${row.name}/${row.part}` : (row.name ?? row.vip));
 
+/** Only these become hyperlinks, whatever another host reports. */
+const LINK = /^http:\/\/[a-z0-9_.-]+\.localhost(:\d+)?$/;
+/** The links at which a browser reaches these nodes. */
+export const linksOf = (nodes) =>
+  unique(nodes.flatMap((node) => node.instances).flatMap((row) => row.published ?? []).filter((text) => LINK.test(text)));
+
+/** Browsers and other programs outside AppSwitch have a loopback address. In a cluster it may be any host's. */
+export const displayName = (name, status) => (!status.cluster && ["127.0.0.1", "::1"].includes(name) ? "this machine" : name);
+
+/** Gives the parts of each running application the name of that `copy`. Included applications have longer names. */
+function noteCopies(nodes) {
+  const rowOf = (node) => node.instances[0] ?? node.programs[0];
+  const parts = nodes.filter((node) => rowOf(node)?.part);
+  const fileOf = (node) => [...node.tags].find((tag) => tag.startsWith("app.file=")) ?? rowOf(node).name;
+  for (const same of collect(parts, fileOf).values()) {
+    const [name] = same.map((node) => rowOf(node).name).sort((a, b) => a.length - b.length);
+    for (const node of same) node.copy = name;
+  }
+}
+
 /** Services, clients and other addresses, by name. */
 export function nodesOf({ status, services, programs, traffic }) {
   const nodes = new Map();
@@ -93,6 +113,8 @@ export function nodesOf({ status, services, programs, traffic }) {
     node.role = roleOf(links, status.range);
     node.addresses = unique(links.map((link) => link.address).filter((address) => address !== name));
   }
+  for (const node of nodes.values()) node.label = displayName(node.name, status);
+  noteCopies([...nodes.values()]);
   return new Map([...nodes].sort(([a], [b]) => inOrder(a, b)));
 }
 
@@ -133,7 +155,7 @@ function bestGroups(nodes) {
 
 function matches(node, words) {
   const addresses = node.instances.map((row) => `${row.vip}:${row.port}`);
-  const text = [node.name, ...node.tags, ...node.hosts, ...addresses, ...(node.addresses ?? [])].join("\n").toLowerCase();
+  const text = [node.name, node.label, ...node.tags, ...node.hosts, ...addresses, ...(node.addresses ?? [])].join("\n").toLowerCase();
   return words.every((word) => text.includes(word));
 }
 
@@ -153,7 +175,7 @@ function withAddressesGrouped(nodes) {
 }
 
 /**
- * Boxes and arrows. `grouping` is "auto", "none" or one of `groupings`; `trail` holds the groups that were opened.
+ * Boxes, arrows and frames. `grouping` is "auto", "none" or one of `groupings`; `trail` holds the groups that were opened.
  * What the search or the trail leaves out appears only as a neighbour of what is shown.
  */
 export function picture(nodes, links, { grouping, search, trail }) {
@@ -186,5 +208,13 @@ function connect(boxes, links) {
   ));
   const between = all.filter((arrow) => arrow.from !== arrow.to).sort(byWeight);
   const arrows = between.slice(0, Math.min(ARROWS, 3 * boxes.length)).sort((a, b) => inOrder(a.key, b.key));
-  return { boxes, arrows, leftOut: between.length - arrows.length };
+  return { boxes, arrows, frames: framesOf(boxes), leftOut: between.length - arrows.length };
+}
+
+/** A frame for each copy of an application, around the boxes of its parts. */
+function framesOf(boxes) {
+  const parts = boxes.filter((box) => box.kind !== "group" && box.members[0].copy);
+  return [...collect(parts, (box) => box.members[0].copy)].map(([name, inside]) => (
+    { key: `frame ${name}`, name, boxes: inside, links: linksOf(inside.flatMap((box) => box.members)) }
+  ));
 }
