@@ -245,8 +245,8 @@ cli-reference: venv
 
 # Take the screenshots of docs/map.md with the browser tests.
 pictures: dev
-	@tools/debian-packages.sh chromium chromium-driver >/dev/null
-	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py
+	@tools/debian-packages.sh chromium chromium-driver git iproute2 nodejs npm postgresql >/dev/null
+	@PICTURES=docs $(VENV_PYTHON) -m pytest -q -s tests/system/api/test_ui_browser.py tests/system/app/test_app_example.py
 
 # CPython's own network tests, natively and under the switch; writes a section of docs/suites.md.
 suites: dev

@@ -35,6 +35,7 @@ python3-dev     -
 strace          strace
 haproxy         haproxy
 memcached       memcached
+postgresql      -
 openssh-server  sshd
 openssh-client  ssh
 vsftpd          vsftpd

@@ -43,6 +43,8 @@ _PACKAGES = {
     "ssh": "openssh-client",
     "vsftpd": "vsftpd",
     "serf": "serf",
+    "pg_ctlcluster": "postgresql",
+    "psql": "postgresql",
     "chromium": "chromium",
     "chromedriver": "chromium-driver",
     "promtool": "prometheus",

@@ -7,6 +7,7 @@ from typing import Any
 from selenium import webdriver
 from selenium.webdriver.common.by import By
 
+from support.modes import MYSELF, Person
 from support.needs import need
 from support.program import wait_until
 
@@ -27,13 +28,14 @@ _FLAGS = (
 class Browser:
     """`home` takes all that it writes."""
 
-    def __init__(self, home: Path) -> None:
+    def __init__(self, home: Path, person: Person = MYSELF) -> None:
         options = webdriver.ChromeOptions()
         options.binary_location = need("chromium")
         for flag in (*_FLAGS, f"--user-data-dir={home}/profile", *(["--no-sandbox"] if os.geteuid() == 0 else [])):
             options.add_argument(flag)
         options.set_capability("goog:loggingPrefs", {"browser": "ALL"})
-        service = webdriver.ChromeService(need("chromedriver"), env={"PATH": os.defpath, "HOME": str(home)})
+        env = {"PATH": os.defpath, "HOME": str(home)}
+        service = webdriver.ChromeService(need("chromedriver"), env=env, popen_kw=person.popen_arguments())
         self.driver = webdriver.Chrome(options, service)
         size = {"width": 1360, "height": 780, "deviceScaleFactor": 1, "mobile": False}
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)

@@ -3,102 +3,19 @@
 Everything runs in a network namespace of the test's own, so no port of the machine is used.
 """
 
-import filecmp
-import os
-import shutil
-import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from collections.abc import Callable
 from pathlib import Path
 
-import pytest
-
-from support import modes
 from support.hosts import Host
 from support.needs import need
 from support.program import wait_until
 from system.api.browser import Browser
+from system.app.laptop import CHECKOUT, app, browser, copy, laptop, node_modules, processes, worktrees
 
-CHECKOUT = Path(__file__).parents[3]
+__all__ = ["app", "browser", "laptop"]
+
 SHOP = Path(__file__).with_name("shop")
 MAIN, FIX = "http://shop.localhost:5173", "http://fix-shop.localhost:5173"
-
-
-@pytest.fixture(scope="module")
-def node_modules() -> Path:
-    """The packages of the shop's lock file, kept from run to run."""
-    cache, lock = CHECKOUT / "build/vite", SHOP / "package-lock.json"
-    installed = cache / "installed.json"
-    if not installed.exists() or not filecmp.cmp(lock, installed, shallow=False):
-        cache.mkdir(parents=True, exist_ok=True)
-        for file in (lock, SHOP / "package.json"):
-            shutil.copyfile(file, cache / file.name)
-        options = ["--include=dev", "--ignore-scripts", "--no-audit", "--no-fund", "--no-update-notifier"]
-        subprocess.run([need("npm"), "ci", *options], cwd=cache, check=True)
-        shutil.copyfile(lock, installed)
-    return cache / "node_modules"
-
-
-@pytest.fixture(scope="module")
-def laptop(appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Host]:
-    """No switch is up on it at first."""
-    if modes.MYSELF.uid != 0:
-        pytest.skip("network namespaces for hosts need root")
-    need("redis-server")
-    env = {"NPM_CONFIG_UPDATE_NOTIFIER": "false"}
-    with closing(Host(1, modes.MODES[1], appswitch_command, env)) as host:
-        yield host
-
-
-@pytest.fixture(scope="module")
-def browser(laptop: Host, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
-    """Use it inside `laptop.namespace.call`, where its driver listens."""
-    home = tmp_path_factory.mktemp("browser")
-    made = laptop.namespace.call(lambda: Browser(home))
-    yield made
-    laptop.namespace.call(made.close)
-
-
-@pytest.fixture
-def app(laptop: Host, appswitch_command: Callable[[modes.Person], Path]) -> Iterator[Callable[..., list[str]]]:
-    """Runs `appswitch app WORDS` in these folders at the same time, and returns what each prints."""
-    used: set[Path] = set()
-
-    def run(words: str, *folders: Path) -> list[str]:
-        used.update(folders)
-        argv = [str(appswitch_command(modes.ORDINARY)), "app", *words.split()]
-        commands = [laptop.start(argv, "app", modes.ORDINARY, cwd=folder) for folder in folders]
-        assert [command.wait() for command in commands] == [0] * len(folders), "\n".join(map(str, commands))
-        return [command.output().strip() for command in commands]
-
-    yield run
-    run("down", *used)
-
-
-def copy(source: Path, target: Path) -> Path:
-    shutil.copytree(source, target, symlinks=True)
-    for path in (target, *target.rglob("*")):
-        os.lchown(path, modes.ORDINARY.uid, modes.ORDINARY.gid)
-    return target
-
-
-def worktrees(laptop: Host) -> tuple[Path, Path]:
-    main = copy(SHOP, laptop.work / "shop")
-    for words in ("init", "add .", "commit -m shop", "worktree add ../fix"):
-        argv = [need("git"), "-c", "user.name=Ann", "-c", "user.email=ann@example.invalid", *words.split()]
-        git = laptop.start(argv, "git", modes.ORDINARY, cwd=main)
-        assert git.wait() == 0, str(git)
-    return main, laptop.work / "fix"
-
-
-def processes(folder: Path) -> list[str]:
-    """The names of those that work in a folder. Redis and npm overwrite their environment, so that cannot tell."""
-    found = []
-    for process in Path("/proc").glob("[0-9]*"):
-        with suppress(OSError):
-            if (process / "cwd").readlink().is_relative_to(folder):
-                found.append((process / "comm").read_text().strip())
-    return found
 
 
 class Tab:
@@ -123,11 +40,10 @@ class Tab:
         return found["orders"], found["cookie"]
 
 
-def test_two_worktrees_run_side_by_side(
-    laptop: Host, browser: Browser, app: Callable[..., list[str]], node_modules: Path
-) -> None:
-    copy(node_modules, laptop.work / "node_modules")  # Node finds it from both worktrees
-    main_folder, fix_folder = worktrees(laptop)
+def test_two_worktrees_run_side_by_side(laptop: Host, browser: Browser, app: Callable[..., list[str]]) -> None:
+    need("redis-server")
+    copy(node_modules(SHOP, "vite"), laptop.work / "node_modules")  # Node finds it from both worktrees
+    main_folder, fix_folder = worktrees(laptop, SHOP)
     assert app("up -d", main_folder, fix_folder) == [MAIN, FIX]
 
     def browse() -> None:
@@ -162,6 +78,7 @@ def test_two_worktrees_run_side_by_side(
 
 
 def test_the_example_opens(laptop: Host, browser: Browser, app: Callable[..., list[str]]) -> None:
+    need("redis-server")
     [url] = app("up -d", copy(CHECKOUT / "examples/figure1", laptop.work / "figure1"))
     assert url == "http://shop.localhost:8000"
 
