@@ -45,7 +45,7 @@ def folders(laptop: Host) -> tuple[Path, Path]:
     packages = installed("notes-python", [NOTES / "backend/requirements.txt"], [*pip, "-r", "requirements.txt"])
     ask = laptop.start(["python3", "-m", "site", "--user-site"], "site", USER)
     assert ask.wait() == 0, ask
-    copy(packages / "packages", Path(ask.output().strip()), "*.po")
+    copy(packages / "packages", Path(ask.output().strip()), "contrib", "*.po")  # most files, and unused
     for folder in (laptop.work / ".local", *laptop.work.glob(".local/*")):
         USER.give(folder)
     copy(node_modules(NOTES / "frontend", "notes-node"), laptop.work / "node_modules")
@@ -113,9 +113,9 @@ def test_two_worktrees_of_the_example(
         fix.page.wait("h1", "Edited")
         assert fix.page.value("window.isSamePage")
         assert main.page.texts("h1") == ["Notes"]
-        # Vite has cleared its screen twice by now.
+        # Vite has cleared its screen by now.
         log = wait_until(lambda: "hmr update" in (text := app("logs web", fix_folder)[0]) and text, lambda: "the log")
-        assert len(re.findall(r"^web \|$", log, re.MULTILINE)) == 1, log  # the one in its greeting
+        assert "web |\nweb |\n" not in log, log
 
     def debug(fix: Tab) -> None:
         with closing(Debugger(connect_as_user(5678))) as debugger:

@@ -80,6 +80,11 @@ def test_no_animation_pushes_an_error_out_of_the_last_lines(frame):
     assert len(last_lines) <= 6
 
 
+@pytest.mark.parametrize("pieces", [["oops⠙"], ["oops", PAUSE, "⠙"], ["oops⠙", PAUSE]])
+def test_npms_spinner_does_not_erase_an_error_without_a_newline(pieces):
+    assert run([NPM_ERASES, *pieces, NPM_ERASES, "⠹", NPM_ERASES]) == (["oops"], ["oops"])
+
+
 def test_a_long_line_is_split():
     assert list(map(len, run(["x" * (2 * MAX_LINE + 1)], 1000)[0])) == [MAX_LINE, MAX_LINE, 1]
 

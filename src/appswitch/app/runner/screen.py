@@ -30,6 +30,8 @@ _BRAILLE = "\u2800-\u28ff"
 _SPINNER = rf"{_BRAILLE}◐-◓◴-◷|/\\\-"
 #: A spinner at the start of a line, perhaps in colour. Several Braille characters in a row are text or a chart.
 _LEADING_SPINNER = re.compile(rf"^( *(?:{COLOR.pattern})*)[{_BRAILLE}](?![{_BRAILLE}])((?:{COLOR.pattern})*) ?")
+#: npm starts its spinner right after the unfinished last line of a script, and then erases both.
+_APPENDED_SPINNER = re.compile(rf"[^\s{_BRAILLE}][{_BRAILLE}]")
 _ONLY_SPINNER = re.compile(rf"\s*[{_SPINNER}]?\s*")
 #: What changes from one frame of an animation to the next: spinners, numbers, bars and dots.
 _ANIMATED = re.compile(rf"[{_SPINNER}\d\s.#=>─-▟]+")
@@ -95,6 +97,7 @@ class Screen:
 
     def flush(self) -> list[str]:
         """Return the unfinished line, such as a prompt, and the last frame. Call this after a pause and at the end."""
+        self._end_line_before_spinner()
         if not _ONLY_SPINNER.fullmatch(COLOR.sub("", self._line)):
             has_returned = self._has_returned
             self._end_line()
@@ -118,6 +121,7 @@ class Screen:
 
     def _execute(self, command: str) -> None:
         """Carry out a control character or an escape sequence, as far as it matters to a log."""
+        self._end_line_before_spinner()
         match = _CURSOR_COMMAND.fullmatch(command)
         number, letter = (int(match[1] or 0), match[2]) if match else (0, "")
         if command == "\r" or (letter == "G" and number <= 1):
@@ -139,8 +143,14 @@ class Screen:
         if command in ("\x1bc", "\f") or letter in ("H", "f") or (letter == "J" and number):
             self._clear()
 
+    def _end_line_before_spinner(self) -> None:
+        if _APPENDED_SPINNER.fullmatch(self._line[-2:]) and COLOR.sub("", self._line[:-1]).strip():
+            self._line, spinner = self._line[:-1], self._line[-1]
+            self._end_line()
+            self._line = spinner
+
     def _erase_line(self) -> None:
-        if self._is_flushed and self._rows:
+        if self._is_flushed and self._rows and not self._line:
             self._rows[-1].is_frame = True
             self._move_up(1)
         self._line, self._has_returned, self._is_flushed, self._is_redrawn = "", False, False, True
