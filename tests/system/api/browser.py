@@ -37,6 +37,10 @@ class Browser:
         env = {"PATH": os.defpath, "HOME": str(home)}
         service = webdriver.ChromeService(need("chromedriver"), env=env, popen_kw=person.popen_arguments())
         self.driver = webdriver.Chrome(options, service)
+        self.set_size()
+
+    def set_size(self) -> None:
+        """Give the current tab the size of the pictures."""
         size = {"width": 1360, "height": 780, "deviceScaleFactor": 1, "mobile": False}
         self.driver.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", size)
 

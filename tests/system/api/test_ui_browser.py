@@ -272,8 +272,8 @@ def test_copies_have_frames_with_links_and_the_page_says_that_it_loads(browser: 
         | {"tags": [f"app.file={label.removeprefix('pay.').split('/')[0]}"], "published": published.get(label, [])}
         for label in parts
     ]
-    calls = [("::1", "shop/web"), ("::1", "fix.shop/web"), ("shop/web", "shop/db"), ("shop/web", "pay.shop/api")]
-    calls += [("fix.shop/web", "fix.shop/db"), ("shop/web", "mail"), ("shop/db", "shop/db")]
+    calls = [("::1", "shop/web"), ("127.0.0.1", "fix.shop/web"), ("shop/web", "shop/db"), ("shop/web", "pay.shop/api")]
+    calls += [("fix.shop/seed", "fix.shop/db"), ("shop/web", "mail"), ("shop/db", "shop/db")]
     link = api.documents["traffic"]["links"][0]
     api.documents["traffic"]["links"] = [link | {"client": client, "service": service} for client, service in calls]
     with served(api) as url:
@@ -282,6 +282,7 @@ def test_copies_have_frames_with_links_and_the_page_says_that_it_loads(browser: 
         assert browser.texts("#state") == ["loading"]
         may_answer.set()
         browser.wait(NAMES, "this machine")
+        assert browser.texts(NAMES).count("this machine") == 1
         assert browser.texts("#loading:not([hidden])") == []
         assert not any("shop/db → shop/db" in text for text in browser.texts("aside .row"))
         check_readable(browser)
@@ -295,7 +296,7 @@ def test_copies_have_frames_with_links_and_the_page_says_that_it_loads(browser: 
         })"""
         assert browser.value(inside) == [
             ["a-blog-with-a-long-name", *published[parts[-1]], parts[-1]],
-            ["fix.shop", "http://fix-shop.localhost:5173", "fix.shop/db", "fix.shop/web"],
+            ["fix.shop", "http://fix-shop.localhost:5173", "fix.shop/db", "fix.shop/seed", "fix.shop/web"],
             ["shop", "http://shop.localhost:5173", "pay.shop/api", "shop/db", "shop/web"],
         ]
         assert browser.errors() == []

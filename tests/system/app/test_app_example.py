@@ -1,5 +1,6 @@
 """examples/notes with real Django, Vite and PostgreSQL in two worktrees, used from Chromium, psql and a debugger."""
 
+import os
 import re
 import signal
 import sys
@@ -57,6 +58,7 @@ class Tab:
         self._browser = browser
         browser.driver.switch_to.new_window("tab")
         self._handle = browser.driver.current_window_handle
+        browser.set_size()
         browser.driver.get(url)
 
     @property
@@ -124,13 +126,23 @@ def test_two_worktrees_of_the_example(
             assert debugger.evaluate_at_breakpoint("request.POST['text']") == "'debugged'"
         assert fix.notes(2) == ["in fix", "debugged"]
 
-    def see_the_map() -> None:
+    def see_the_map(*tabs: Tab) -> None:
         ui = laptop.start([str(appswitch_command(USER)), "ui"], "ui", USER)
-        page = Tab(browser, ui.wait_output(r"(http://\S+)\n")[1]).page
+        map_tab = Tab(browser, ui.wait_output(r"(http://\S+)\n")[1])
+        page = map_tab.page
         page.wait(".arrow", "fix.notes/api → fix.notes/db")
         assert page.texts(".frame .title") == ["fix.notes", "notes"]
         assert page.texts(".frame a") == [FIX, FIX_API, MAIN, MAIN_API]
-        page.picture("map-copies")
+
+        def shows_only_recent_requests() -> bool:
+            for tab in tabs:
+                tab.page.value("fetch('/api/notes').then((answer) => answer.ok)")
+            return len(map_tab.page.texts(".arrow")) == 6 and not page.texts(".arrow.refused, .box.address")
+
+        if "PICTURES" in os.environ:
+            page.click("#seconds [value='10']")
+            wait_until(shows_only_recent_requests, lambda: f"six arrows: {page.texts('.arrow')}")
+            page.picture("map-copies")
         ui.stop()
 
     def use_the_hosts_database() -> None:
@@ -151,10 +163,10 @@ def test_two_worktrees_of_the_example(
 
     def work() -> None:
         main, fix = use_links()
+        see_the_map(main, fix)
         change_the_focus()
         reload_hot(main, fix)
         debug(fix)
-        see_the_map()
         app("down", main_folder, fix_folder)
         assert processes(main_folder) == processes(fix_folder) == []
         use_the_hosts_database()

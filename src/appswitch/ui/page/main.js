@@ -4,7 +4,7 @@ import { ROWS, about, overview } from "./details.js";
 import { byId, html, update } from "./dom.js";
 import { MAX_FLOWS, flowTable } from "./flows.js";
 import { draw, moveFocus } from "./map.js";
-import { groupings, nodesOf, picture, withDnsNames } from "./model.js";
+import { addressesOf, groupings, nodesOf, picture, withDnsNames } from "./model.js";
 import { fit, fitAll, zoom } from "./viewport.js";
 import { commandLine, count, joined } from "./words.js";
 
@@ -71,8 +71,10 @@ function toggleTable() {
 async function readFlows() {
   const node = state.nodes.get(state.selected);
   if (!node) return;
-  const query = { [node.kind === "client" ? "client" : "service"]: node.name, limit: ROWS, all_hosts: allHosts() };
-  const flows = await get("v1/flows", query).catch(() => []); // `follow` tells what is wrong
+  const query = (name) => ({ [node.kind === "client" ? "client" : "service"]: name, limit: ROWS, all_hosts: allHosts() });
+  const ask = (name) => get("v1/flows", query(name)).catch(() => []); // `follow` reports the error
+  const flows = (await Promise.all(addressesOf(node.name, listed.status).map(ask))).flat();
+  flows.sort((a, b) => new Date(a.time) - new Date(b.time));
   if (node.name !== state.selected) return;
   state.flows = flows;
   render();

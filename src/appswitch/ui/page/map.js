@@ -67,7 +67,7 @@ function describe(box) {
 
 function caption({ kind, members }) {
   if (kind === "group") return count(members.length, "member");
-  if (members[0].label !== members[0].name) return members[0].name;
+  if (members[0].label !== members[0].name) return "localhost";
   if (kind !== "service") return members[0].role ?? kind;
   const { instances } = members[0];
   const ports = unique(instances.map((row) => `:${row.port}`));

@@ -54,13 +54,14 @@ function isInRange(address, range = "") {
   return block(address) === block(first);
 }
 
-/** Calls outside addresses by the names that were looked up for them, unless a program has that name. */
-export function withDnsNames(traffic, { services, programs }) {
+/** Calls outside addresses by the names that were looked up for them, unless a program has that name. Merges the loopbacks. */
+export function withDnsNames(traffic, { status, services, programs }) {
+  const merged = (name) => addressesOf(name, status)[0];
   const taken = new Set([...services, ...programs].map((row) => row.name));
-  const nameOf = (name, load) => (load.dns_name && !taken.has(load.dns_name) ? load.dns_name : name);
+  const nameOf = (name, load) => (load.dns_name && !taken.has(load.dns_name) ? load.dns_name : merged(name));
   return {
     ...traffic,
-    links: traffic.links.map((link) => ({ ...link, service: nameOf(link.service, link), address: link.service })),
+    links: traffic.links.map((link) => ({ ...link, client: merged(link.client), service: nameOf(link.service, link), address: link.service })),
     services: traffic.services.map((load) => ({ ...load, name: nameOf(load.name, load) })),
   };
 }
@@ -80,7 +81,9 @@ export const linksOf = (nodes) =>
   unique(nodes.flatMap((node) => node.instances).flatMap((row) => row.published ?? []).filter((text) => LINK.test(text)));
 
 /** Browsers and other programs outside AppSwitch have a loopback address. In a cluster it may be any host's. */
-export const displayName = (name, status) => (!status.cluster && ["127.0.0.1", "::1"].includes(name) ? "this machine" : name);
+const LOOPBACKS = ["127.0.0.1", "::1"];
+export const addressesOf = (name, status) => (!status.cluster && LOOPBACKS.includes(name) ? LOOPBACKS : [name]);
+export const displayName = (name, status) => (addressesOf(name, status) === LOOPBACKS ? "this machine" : name);
 
 /** Gives the parts of each running application the name of that `copy`. Included applications have longer names. */
 function noteCopies(nodes) {
@@ -91,6 +94,9 @@ function noteCopies(nodes) {
     const [name] = same.map((node) => rowOf(node).name).sort((a, b) => a.length - b.length);
     for (const node of same) node.copy = name;
   }
+  // Only the traffic knows a part that has ended, or a port of the copy at which nothing listens.
+  const copies = new Map(parts.map((node) => [rowOf(node).name, node.copy]));
+  for (const node of nodes) if (!rowOf(node)) node.copy = copies.get(node.name.split("/")[0]);
 }
 
 /** Services, clients and other addresses, by name. */
