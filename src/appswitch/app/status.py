@@ -33,10 +33,11 @@ class InstanceStatus(NamedTuple):
     failures: int = 0  # consecutive ones
     last_lines: Sequence[str] = ()  # the end of the output before the last failure
     stop_signal: int = signal.SIGTERM
+    hints: Sequence[str] = ()  # the switch's notices about the process that failed last
 
     @classmethod
     def from_json(cls, row: Mapping[str, Any]) -> InstanceStatus:
-        return cls(*(row[field] for field in cls._fields))
+        return cls(**{field: row[field] for field in cls._fields if field in row})  # released runners send fewer
 
     @property
     def has_failed(self) -> bool:
@@ -52,3 +53,12 @@ def unsettled(rows: Iterable[InstanceStatus], keys: Collection[str]) -> list[Ins
     """Return the instances of these parts that may still become ready."""
     transitional = (WAITING, STARTING, RESTARTING, STOPPING)
     return [row for row in rows if row.key in keys and row.state in transitional and not row.has_failed]
+
+
+def links(rows: Iterable[InstanceStatus]) -> dict[str, str]:
+    """Map the links of the ready instances to the names of the instances that have them first."""
+    found: dict[str, str] = {}
+    for row in rows:
+        for link in row.urls if row.state == READY else ():
+            found.setdefault(link, row.name)
+    return found

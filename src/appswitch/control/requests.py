@@ -76,6 +76,14 @@ class GetApp(ControlRequest, op="app"):
     names: Sequence[str]
 
 
+class ForgetPorts(ControlRequest, op="forget_ports"):
+    """Forgets that the application with the digest `file` has bound `ports`, and what others than `parts` bound."""
+
+    file: str
+    parts: Sequence[str]
+    ports: Sequence[int]
+
+
 class FindHosts(ControlRequest, op="hosts_running"):
     """Lists the other hosts that run a program with this name or virtual IP."""
 
@@ -169,6 +177,19 @@ class OpenPort(ControlRequest, op="open"):
 
     program: int
     port: Annotated[int, (1, 65535)]
+
+
+class SetFocus(ControlRequest, op="focus"):
+    """Focuses the caller's application with the digest `file`. With `forward`, all its TCP ports reach the host."""
+
+    file: str
+    forward: bool = True
+
+
+class ReserveNames(ControlRequest, op="reserve_names"):
+    """Lists the names of the caller's stopped applications, so that no link treats them as subdomains of another."""
+
+    names: Sequence[str]
 
 
 # Requests of the launcher, a C version of `appswitch run` (native/launcher/requests.c). It sends each byte of a string

@@ -4,10 +4,13 @@ Add a name for each feature that an older switch would ignore or misread.
 """
 
 ADDED_IN_0_2 = ("api", "balancing", "containers", "drain", "flows", "gateways", "health", "hostname", "policy")
-OWNERS, RESERVATIONS = "owners", "reservations"
+OWNERS, RESERVATIONS, HOST_PORTS = "owners", "reservations", "host-ports"
 #: Ephemeral tokens, `members remove --keep-token` and `trust rotate`.
 FLEETS = "fleets"
-CURRENT = (*ADDED_IN_0_2, "settings", "apps", "generators", OWNERS, RESERVATIONS, FLEETS)
+#: The kernel generator traps bind(), and has other BPF maps than in 0.3.0.
+KERNEL_BIND = "kernel-bind"
+_ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
+CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, "focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -16,7 +16,6 @@ from appswitch.text.number import whole
 
 #: The maximum number of host ports that one program may open.
 MAX_OPENINGS = 32
-SUFFIX = ".localhost"
 NEEDS_NAME = "--open serves http://NAME.localhost, and this program has no name: give it one with --name"
 
 
@@ -37,11 +36,11 @@ class Opening(NamedTuple):
 
 
 class Url(NamedTuple):
-    name: str
+    host: str
     host_port: int
 
     def __str__(self) -> str:
-        return f"http://{self.name}{SUFFIX}:{self.host_port}"
+        return f"http://{self.host}:{self.host_port}"
 
 
 def parse(text: str) -> Opening:

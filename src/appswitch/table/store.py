@@ -31,6 +31,7 @@ from appswitch.table.cluster_ips import ClusterIps
 from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
 from appswitch.table.denials import Denials
 from appswitch.table.instance_states import Marks
+from appswitch.table.own_ports import OwnPorts
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
 from appswitch.table.records import DRAINED, Records
@@ -114,6 +115,7 @@ class Table:
         self.cluster_ips = ClusterIps(storage)
         self.trust = TrustTable(storage)
         self.reservations = ReservationTable(storage)
+        self.own_ports = OwnPorts(storage)
 
     def close(self) -> None:
         self._storage.close()
@@ -222,9 +224,13 @@ class Table:
         """Delete the row at `key`. Return its event if it was a row of this host."""
         self._generations.changed(vip_of_key(key), txn)
         value = txn.pop(key, db=self._services)
-        if value is None or codec.host_of_key(key) != codec.OWN_HOST_ID:
+        is_local = codec.host_of_key(key) == codec.OWN_HOST_ID
+        if value is None or not (is_local or self._claims.own(vip_of_key(key), txn)):
             return []
-        row = read_service(value)
+        if (row := read_service(value)).proto == TCP:
+            self.own_ports.add_served(row, txn)
+        if not is_local:
+            return []
         txn.delete(_ID.pack(row.program) + key, db=self._own)
         return event.of_service(row, None)
 
@@ -399,6 +405,8 @@ class Table:
         """Replace this host's claims to a virtual IP. An empty list releases it."""
         with self._storage.transaction() as txn:
             self._claims.set_own(vip, claims, txn)
+            if not claims:
+                self.own_ports.release(vip, txn)
         self._notify_router([vip])
 
     def apply_host_claims(self, host: str, changes: Mapping[bytes, Sequence[Claim]]) -> None:
@@ -439,6 +447,16 @@ class Table:
     def set_epoch(self, epoch: int) -> None:
         with self._storage.transaction() as txn:
             txn.put(b"epoch", pack(epoch), db=self._meta)
+
+    def focus(self) -> dict[str, Any] | None:
+        """Return the document of this host's `model.focus.FocusState`, or None if there is none."""
+        with self._env.begin() as txn:
+            value = txn.get(b"focus", db=self._meta)
+        return None if value is None else dict(unpack(value))
+
+    def set_focus(self, document: dict[str, Any]) -> None:
+        with self._storage.transaction() as txn:
+            txn.put(b"focus", pack(document), db=self._meta)
 
     def vip_of(self, name: str) -> bytes | None:
         with self._env.begin() as txn:

@@ -3,13 +3,14 @@
 import os
 import pty
 import re
+import select
 import signal
 from functools import partial
 
 import pytest
 
 from appswitch.app.logs import MAX_LOG_SIZE
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
 from system.app.fixtures import folder_on, own_host
 from system.app.folders import browse
 
@@ -113,20 +114,23 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
         CHAIN
         + r"""
     [noisy]
-    once = '''printf '\033[2J\033]0;title\007\033[31mred\033[0m\n10%%\r100%%\nno newline' '''
+    once = '''printf '\n\n\n\033[2J\033]0;title\007\033[31mred\033[0m\n10%%\r100%%\nno newline' '''
     """,
     )
     ours, terminal = pty.openpty()
     up = shop.start("up", stdout=terminal, env={"TERM": "xterm"})
     os.close(terminal)
-    shop.wait_state("web", "ready")
+    text, last = b"", b"\x1b[1mhttp://colour.localhost:5173\x1b[0m\r\n\r\n"
+    while last not in text:
+        assert select.select([ours], [], [], DEADLINE)[0], text
+        text += os.read(ours, 65536)
+    assert re.search(rb"colour is up:\S+\r\n  \S+web +\S+  " + re.escape(last), text)
+    assert "\x1b[32mready\x1b[0m" in shop.app("ps", env={"FORCE_COLOR": "1"}).stdout
     up.send_signal(signal.SIGINT)
     assert up.wait() == 0, up
-    with open(ours, "rb", buffering=0) as screen:
-        text = b""
-        with pytest.raises(OSError):  # noqa: PT012 (EIO is a terminal's end)
-            while True:
-                text += screen.read(65536)
+    with open(ours, "rb", buffering=0) as screen, pytest.raises(OSError):  # noqa: PT012 (EIO is a terminal's end)
+        while True:
+            text += screen.read(65536)
     assert shop.events("stopped") == ["web", "api", "db"]
     assert shop.parts_left() == []
     assert text.startswith(b"http://colour.localhost:5173\r\n")
@@ -136,6 +140,17 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     shown = re.findall(rb"noisy +\|\x1b\[0m (.*)\x1b\[0m\r\n", text)
     assert shown == [b"\x1b[31mred\x1b[0m", b"100%", b"no newline"]
     assert "\x1b" not in shop.app("logs").stdout
+
+
+@pytest.mark.slow
+def test_ps_shows_the_link_of_a_part_under_exec(folder):
+    shop = folder("byhand", '[web]\nrun = "SERVE 5173"\nopen = 5173\n[db]\nrun = "SERVE 6379"')
+    for part in ("web", "db"):
+        shop.start("exec", part)
+        shop.wait_state(part, "running")
+    table = shop.app("ps").stdout
+    assert "http://byhand.localhost:5173" in table
+    assert "()" not in table
 
 
 def test_a_failing_part_is_shown_with_its_last_lines_and_the_others_go_on(folder):
@@ -336,7 +351,7 @@ def test_a_procfile_works_as_it_is(folder, own_host):
         b"\xef\xbb\xbfexport A='x y'\r\nB=\"${A}!\"\r\nPYTHONPATH=.\r\nAPPSWITCH_WITHOUT=launcher"
     )
     shop.write("json.py", "raise SystemExit('the launcher must not import the application')")
-    assert shop.app("up", "-d").stdout == "http://heroku.localhost:3000\n"
+    assert shop.app("up", "-d").stdout == "http://heroku.localhost:3000\nhttp://heroku.localhost:5100\n"
     assert browse(own_host, "heroku", 3000) == (200, "heroku/web#1")
     assert (shop.path / "released").read_text() == "x y-x y!\n"
     assert {part: (row["state"], row["ports"]) for part, row in shop.ps().items()} == {

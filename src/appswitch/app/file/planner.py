@@ -27,7 +27,7 @@ from appswitch.app.file.document import (
     format_value,
 )
 from appswitch.app.plan import TRANSPORT_OPTION, Part, Plan, digest, identity_options, link_options
-from appswitch.model import app_tags
+from appswitch.model import app_tags, host_ports
 from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
@@ -41,7 +41,7 @@ Options = dict[str, list[str]]
 
 
 class Source(NamedTuple):
-    """A loaded file. `name` is its declared or default name. `folders` and `included` are keyed by entry name."""
+    """A loaded file. `name` is its declared or default name. The fields after `dotenv` are keyed by entry name."""
 
     document: AppFile
     name: str
@@ -49,6 +49,7 @@ class Source(NamedTuple):
     dotenv: dict[str, str]
     folders: dict[str, str]
     included: dict[str, Source]
+    part_dotenv: dict[str, dict[str, str]] = {}  # replaces `dotenv` for a part with its own `env-file`
 
 
 class _Scope(NamedTuple):
@@ -61,18 +62,20 @@ class _Scope(NamedTuple):
     env: dict[str, str]
     links: dict[str, str]
     outside_targets: list[str] | None  # what it may connect to outside itself; None unless an including file is strict
+    outer_host_ports: tuple[int, ...] = ()
 
     @property
     def entries(self) -> dict[str, AppEntry]:
         return self.source.document.entries
 
+    @property
+    def host_ports(self) -> list[str]:
+        """The values of `--host-port` for all its parts."""
+        ports = host_ports.union(self.outer_host_ports, self.source.document.host_ports)
+        return [host_ports.show(ports)] if ports else []
+
     def host_of(self, entry: AppEntry) -> str:
-        """Return an entry's virtual host. An include, or a part with its own name or address, gets a subdomain."""
-        if entry.kind == EXTERNAL:
-            return entry.target
-        if entry.kind == INCLUDE or entry.options.keys() & {"name", "ip"}:
-            return f"{entry.options.get('name', [entry.name])[0].lower()}.{self.host}"
-        return self.host
+        return entry.host_below(self.host)
 
     def target(self, entry: AppEntry) -> str:
         """Return the value of the tag `app.needs` that allows connections to `entry`."""
@@ -99,6 +102,7 @@ class Planner:
         options = [*identity_options(root.host, self._digest), f"--tag={app_tags.PART}={root.host}/{COMMAND_PART}"]
         options += [f"--ip={source.document.ip}"] if source.document.ip else []
         options += link_options(self._links(root))
+        options += [f"--host-port={ports}" for ports in root.host_ports]
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
         return Plan(root.host, self._file, parts, source.dotenv | source.document.env, [*options, TRANSPORT_OPTION])
 
@@ -143,6 +147,8 @@ class Planner:
         if entry.kind == EXTERNAL and host in self._copy_hosts.values():
             raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
+        if scope.host_ports:
+            options["host-port"] = [*scope.host_ports, *options.get("host-port", ())]
         if host == scope.host and document.ip:
             options["ip"] = [document.ip]
         if entry.kind != EXTERNAL:
@@ -153,6 +159,7 @@ class Planner:
         explicit_aliases = {link.partition("=")[0].lower() for link in options.get("link", ())}
         links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
+        tags += [f"{app_tags.PRIVATE}=true"] if entry.opens_privately else []
         for target in dict.fromkeys(_reachable_targets(scope, entry)):
             tags.append(f"{app_tags.NEEDS}={target if target.endswith('*') else target.removeprefix(f'{host}/')}")
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)
@@ -165,7 +172,7 @@ class Planner:
             host=host,
             command=entry.command,
             folder=source.folders.get(entry.name, source.folder),
-            env=source.dotenv | document.env | entry.env | scope.env,
+            env=source.part_dotenv.get(entry.name, source.dotenv) | document.env | entry.env | scope.env,
             options=arguments,
             links=links,
             needs=needs,
@@ -189,7 +196,16 @@ def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
         targets += [] if scope.source.document.strict else scope.outside_targets or []
     links = scope.links | {other.name: scope.host_of(other) for other in dependencies if other.kind != ONCE}
     source, prefix = scope.source.included[entry.name], f"{scope.prefix}{entry.name}/"
-    return _Scope(source, scope.host_of(entry), prefix, needs, entry.env | scope.env, links, targets)
+    return _Scope(
+        source,
+        scope.host_of(entry),
+        prefix,
+        needs,
+        entry.env | scope.env,
+        links,
+        targets,
+        host_ports.parse(scope.host_ports),
+    )
 
 
 def _hosts(scope: _Scope) -> Iterator[str]:

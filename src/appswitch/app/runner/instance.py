@@ -8,27 +8,26 @@ import subprocess
 import termios
 import time
 import tty
-from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from appswitch.app import logs, status
-from appswitch.app.plan import Part, url
+from appswitch.app import status
+from appswitch.app.plan import Part
 from appswitch.app.process_tree import ProcessTree
+from appswitch.app.readiness import ObservedProgram
 from appswitch.app.runner.rules import CpuActivity
+from appswitch.app.runner.screen import COLUMNS, ROWS, Screen
 from appswitch.app.status import InstanceStatus
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
+from appswitch.model.link_names import link_url
 
 #: Seconds until an unfinished line, such as a prompt, is reported.
 _FLUSH_DELAY = 1.0
-_TERMINAL_SIZE = (40, 120)  # rows and columns
 #: Limits the reads after an exit, because a leftover process may keep writing.
 _MAX_FINAL_READS = 256
-#: The lines of output that are kept to explain a failure.
-MAX_LAST_LINES = 20
 
 
 class PartProcess:
@@ -49,8 +48,8 @@ class PartProcess:
         on_lines: Callable[[list[str]], None],
         on_exit: Callable[[], None],
     ) -> None:
-        self._loop, self._on_lines, self._on_exit = loop, on_lines, on_exit
-        self._partial_line, self._flush_timer = b"", Timer(loop, lambda: self._emit(b"", final=True))
+        self._loop, self._on_lines, self._on_exit, self.env = loop, on_lines, on_exit, env
+        self.screen, self._flush_timer = Screen(), Timer(loop, self._flush)
         with ExitStack() as undo:
             self._output_fd, writer = _open_terminal()
             undo.callback(os.close, self._output_fd)
@@ -101,22 +100,24 @@ class PartProcess:
             data = b""
         if not data:
             self._loop.forget(self._output_fd)
-        self._emit(data)
+        lines = self.screen.feed(data)
+        if lines or self.screen.is_animating or not self.screen.has_unreported_text:
+            self._flush_timer.cancel()
+        if self.screen.has_unreported_text and not self._flush_timer.pending:
+            self._flush_timer.start(_FLUSH_DELAY)
+        if lines:
+            self._on_lines(lines)
         return bool(data)
 
     def _drain(self) -> None:
         for _ in range(_MAX_FINAL_READS):
             if not self._read():
                 break
-        self._emit(b"", final=True)
+        self._flush()
 
-    def _emit(self, data: bytes, *, final: bool = False) -> None:
-        lines, self._partial_line = logs.split(self._partial_line + data, final=final)
-        if lines or not self._partial_line:
-            self._flush_timer.cancel()
-        if self._partial_line and not self._flush_timer.pending:
-            self._flush_timer.start(_FLUSH_DELAY)
-        if lines:
+    def _flush(self) -> None:
+        self._flush_timer.cancel()
+        if lines := self.screen.flush():
             self._on_lines(lines)
 
 
@@ -133,9 +134,11 @@ class PartInstance:
     failures: int = 0  # consecutive ones
     restart_at: float = 0.0
     slow_start_reported: bool = False
-    opened: dict[int, bool] = field(default_factory=dict)  # with `opens_any`: whether each port tried could be opened
-    output: deque[str] = field(default_factory=lambda: deque(maxlen=MAX_LAST_LINES))
+    opened: dict[int, bool] = field(default_factory=dict)  # of a Procfile: whether each port tried could be opened
     last_lines: tuple[str, ...] = ()
+    notices: list[str] = field(default_factory=list)  # from the switch, about the current process
+    hints: tuple[str, ...] = ()
+    observed: ObservedProgram | None = None  # what the switch last said about its process
 
     @property
     def name(self) -> str:
@@ -145,6 +148,7 @@ class PartInstance:
         """Return the instance's status. `stopping` is its previous process, if that is still being stopped."""
         part, child = self.part, self.child or stopping
         ports = [*part.opens, *(port for port, is_open in self.opened.items() if is_open)]
+        urls = [link_url(part.host, port) for port in dict.fromkeys(ports)] if self.child else []
         return InstanceStatus(
             key=part.key,
             name=self.name,
@@ -155,10 +159,11 @@ class PartInstance:
             pid=child.pid if child else None,
             process=child.key if child else None,
             namespace=child.tree.namespace if child else 0,
-            urls=[url(part.host, port) for port in dict.fromkeys(ports)] if self.child else [],
+            urls=list(map(self.observed.link, urls)) if self.observed else urls,
             failures=self.failures,
             last_lines=self.last_lines,
             stop_signal=part.stop_signal,
+            hints=self.hints,
         )
 
 
@@ -169,5 +174,5 @@ def _open_terminal() -> tuple[int, int]:
     except OSError:
         return os.pipe()
     tty.setraw(writer)
-    termios.tcsetwinsize(writer, _TERMINAL_SIZE)
+    termios.tcsetwinsize(writer, (ROWS, COLUMNS))
     return reader, writer

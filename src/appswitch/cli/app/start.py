@@ -15,18 +15,22 @@ from contextlib import closing
 from appswitch.app import diagnosis, readiness, status
 from appswitch.app.command import become, run_command
 from appswitch.app.logs import LogLine
-from appswitch.app.plan import APP_VARIABLE, url
+from appswitch.app.plan import APP_VARIABLE
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import stop
+from appswitch.cli.app import host_ports, stop
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.cli.main import print_status, print_stderr, warn
 from appswitch.cli.options import UsageError, Values
 from appswitch.control.errors import SwitchError
+from appswitch.model.link_names import link_url
+from appswitch.text import system_text
 
 READY_TIMEOUT, MAX_TIMEOUT = 300.0, 86400.0
+#: Seconds. The list of links follows a pause in the output, so that it comes after the servers' own greetings.
+_PAUSE, _MAX_PAUSE_WAIT = 0.5, 3.0
 
 
 def up(values: Values, args: list[str]) -> int:
@@ -36,7 +40,14 @@ def up(values: Values, args: list[str]) -> int:
         raise UsageError("--only needs the parts that run on this host: appswitch app up --only PART...")
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load(values)
     keys = plan.select(args, with_needs=not distributed)
-    request = StartRequest(app_copy.ensure_switch(values, plan), plan, keys, distributed=distributed)
+    request = StartRequest(
+        app_copy.ensure_switch(values, plan),
+        plan,
+        keys,
+        distributed=distributed,
+        env_files=app_copy.chosen_env_files(values),
+    )
+    host_ports.prepare_up(values, plan, request.state.run_dir)
     if values.flag("--detach"):
         return _start_detached(request, timeout)
     return _start_attached(request, all_parts=not args)
@@ -65,7 +76,14 @@ def restart(values: Values, args: list[str]) -> int:
                 )
             selected = [key for key in selected if key not in elsewhere]
     keys = plan.select(selected, with_needs=not record.distributed) if selected else []
-    request = StartRequest(run_dir, plan, keys, distributed=record.distributed, restart=selected)
+    request = StartRequest(
+        run_dir,
+        plan,
+        keys,
+        distributed=record.distributed,
+        restart=selected,
+        env_files=app_copy.chosen_env_files(values),
+    )
     return _start_detached(request, timeout, outlive_foreground=False)
 
 
@@ -76,8 +94,10 @@ def run(values: Values, command: list[str]) -> int:
     timeout, plan = values.seconds("--timeout", READY_TIMEOUT, MAX_TIMEOUT), app_copy.load_running(values)
     run_dir = app_copy.ensure_switch(values, plan)
     argv = run_command(run_dir, plan.options, command)
-    env = app_copy.environment() | plan.env | {APP_VARIABLE: plan.name}
-    request = StartRequest(run_dir, plan, plan.select([]), distributed=False, for_command=True)
+    env = system_text.environment(app_copy.environment() | plan.env | {APP_VARIABLE: plan.name})
+    request = StartRequest(
+        run_dir, plan, plan.select([]), distributed=False, for_command=True, env_files=app_copy.chosen_env_files(values)
+    )
     if not request.state.has_runner() and any(
         diagnosis.is_part(program) and not program.managed
         for program in readiness.observe(run_dir, plan.digest).own_programs(plan.digest)
@@ -113,7 +133,7 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
         session.send("watch")  # requests the current states
         session.wait(lambda: not session.is_ending)
         has_problems = request.report_problems(timeout)
-        for link in dict.fromkeys(link for row in session.rows if row.state == status.READY for link in row.urls):
+        for link in status.links(session.rows):
             print_status(link)
         if has_problems and not session.is_closed:
             return print_stderr(f"{request.plan.name} stays up: see `appswitch app ps`, `logs` and `down`", 1)
@@ -123,16 +143,18 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
 def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     """Start the parts and print their output until they exit. Ctrl-C stops them, and a second one kills them."""
     printer, plan = Printer(request.names, 1), request.plan
-    links = (url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
+    links = (link_url(plan.parts[key].host, port) for key in request.keys for port in plan.parts[key].opens)
     pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
     interrupt_times: list[float] = []
+    listed: dict[str, str] = {}
+    printed_at, own_keys = 0.0, set(request.keys)
     keys = None if all_parts else request.keys
 
     def on_lines(_: str, lines: list[LogLine]) -> None:
-        nonlocal pending_links
+        nonlocal pending_links, printed_at
         printer.write(pending_links)
         printer.lines(lines)
-        pending_links = ""
+        pending_links, printed_at = "", time.monotonic()
 
     def on_interrupt(*_: object) -> None:
         interrupt_times.append(time.monotonic())
@@ -147,9 +169,24 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         is_stopping = session.is_ending or any(row.state == status.STOPPING for row in session.rows)
         return bool(interrupt_times) and not is_stopping
 
+    def new_links() -> dict[str, str]:
+        """Return the links of the ready parts, if the start is over and one of them has not been listed yet."""
+        if interrupt_times or session.is_closed or session.is_ending or status.unsettled(session.rows, own_keys):
+            return {}
+        links = status.links(row for row in session.rows if row.key in own_keys)
+        return links if links.keys() - listed.keys() else {}
+
     with closing(request.open(on_lines, follow=keys)) as session, handling_signals(on_interrupt, INTERRUPTS):
         on_lines("", [])  # prints the links, even if no part has written anything yet
-        session.wait(has_stopped)
+        while not session.wait(has_stopped, 0):  # until the runner has answered Ctrl-C, or has exited
+            session.wait(lambda: has_stopped() or bool(new_links()))
+            deadline = time.monotonic() + _MAX_PAUSE_WAIT
+            while new_links() and (delay := min(printed_at + _PAUSE, deadline) - time.monotonic()) > 0:
+                session.wait(has_stopped, delay)
+            if ready_links := new_links():
+                listed |= ready_links
+                is_ok = all(row.is_ok for row in session.rows if row.key in own_keys)
+                printer.print_links(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_links)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed

@@ -16,12 +16,14 @@ from pathlib import Path
 
 from appswitch.app import readiness, systemd
 from appswitch.app.command import become, run_command
+from appswitch.app.file import procfile
 from appswitch.app.file.document import EXTERNAL, ONCE
 from appswitch.app.plan import Part, Plan, identity_options
 from appswitch.app.readiness import Observation
 from appswitch.app.runner import rules
 from appswitch.app.state import StateDir
 from appswitch.cli.app import copy as app_copy
+from appswitch.cli.app import host_ports
 from appswitch.cli.autostart import own_command
 from appswitch.cli.main import print_status, print_stderr
 from appswitch.cli.options import UsageError, Values
@@ -29,6 +31,7 @@ from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import storage
+from appswitch.model.host_ports import show as show_ports
 from appswitch.text.number import whole
 
 _MAX_UNIT_NAME, _MAX_HEADER = 240, 65536
@@ -45,6 +48,8 @@ def export(values: Values, args: list[str]) -> int:
     if values.flag("--only") and not args[1:]:
         raise UsageError("--only needs the parts that run on this host")
     plan, settings = app_copy.load(values), _unit_settings(values)
+    if settings.user is not None and (ports := host_ports.chosen(values, plan)):  # that user cannot read our file
+        settings = settings._replace(host_ports=show_ports(ports))
     units = systemd.units(plan, plan.select(args[1:], with_needs=not values.flag("--only")), settings)
     config = os.environ.get("XDG_CONFIG_HOME") or os.path.expanduser("~/.config")
     folder = Path(values.one("--to") or ("/etc/systemd/system" if settings.is_system else f"{config}/systemd/user"))
@@ -103,7 +108,9 @@ def _unit_settings(values: Values) -> systemd.UnitSettings:
         with suppress(KeyError):
             group = grp.getgrnam(_GROUP).gr_name
     search_path = os.environ.get("PATH", os.defpath)
-    return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group)
+    chosen = app_copy.chosen_env_files(values)
+    env_files = [] if chosen is None else list(map(str, chosen)) or ["none"]
+    return systemd.UnitSettings(command, switch, search_path, is_system, switch_has_unit, user, group, env_files)
 
 
 def _exported_from(path: Path, name: str) -> str | None:
@@ -137,8 +144,9 @@ def exec_part(values: Values, args: list[str]) -> int:
         argv = run_command(run_dir, identity_options(part.marker, plan.digest), ["sleep", "2147483647"])  # forever
     else:
         _wait_for_parts(run_dir, plan, lambda observed: _unmet_needs(run_dir, plan, part, observed))
-        open_options = [f"--open={part.env['PORT']}"] if part.opens_any else []
+        open_options = [f"--open={procfile.expected_port(part.command, part.env['PORT'])}"] if part.opens_any else []
         argv = run_command(run_dir, [*part.arguments(), *open_options], args[1:] or part.command)
+    app_copy.create_folders(plan, keys)
     os.chdir(part.folder)
     become(argv, env)
 

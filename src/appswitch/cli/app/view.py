@@ -14,16 +14,17 @@ from itertools import islice
 
 from appswitch.app import diagnosis, logs, readiness
 from appswitch.app.file.document import EXTERNAL
-from appswitch.app.plan import url
 from appswitch.app.session import Session
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
 from appswitch.cli.app import stop
-from appswitch.cli.app.output import Printer
-from appswitch.cli.main import print_stderr
+from appswitch.cli.app.focus import warn_of_taken_ports
+from appswitch.cli.app.output import Printer, color_states, has_color
+from appswitch.cli.main import print_result, print_stderr
 from appswitch.cli.options import UsageError, Values
-from appswitch.cli.output import Row, report
+from appswitch.cli.output import Row, report, table, terminal_width
 from appswitch.control.errors import SwitchError
+from appswitch.model.link_names import link_url
 from appswitch.text.number import whole
 
 _LINES_PER_WRITE = 500
@@ -31,7 +32,7 @@ _LINES_PER_WRITE = 500
 
 def ps(values: Values, _: list[str]) -> int:
     """List the parts of the selected copy, or with --all of every running copy."""
-    columns = ["part", "state", "pid", "ports", "links", "detail"]
+    columns = ["part", "state", "pid", "ports", "focus", "links", "detail"]
     if values.flag("--all"):
         copies = [(copy, record) for copy, record in app_copy.known_copies(values) if app_copy.is_live(copy, record)]
         columns = ["app", *columns[:-1], "folder"]
@@ -43,11 +44,21 @@ def ps(values: Values, _: list[str]) -> int:
             return print_stderr("no application is running")
         [(_copy, record)] = copies
         return print_stderr(app_copy.not_running_message(values, record))
-    return _report_columns(values, rows, columns)
+    if values.one("--output") == "json":
+        return _report_columns(values, rows, [])
+    return _report_columns(values, [row | {"focus": _focus_cell(row)} for row in rows], columns)
+
+
+def _focus_cell(row: Row) -> str:
+    """Return the ports of the host's localhost that lead to a part, or else whether its copy is focused."""
+    return f"localhost:{','.join(map(str, row['localhost']))}" if row["localhost"] else "yes" if row["focused"] else ""
 
 
 def _report_columns(values: Values, rows: list[Row], columns: list[str]) -> int:
-    return report(values, rows, [name.upper() for name in columns], [[row[name] for name in columns] for row in rows])
+    header, cells = [name.upper() for name in columns], [[row[name] for name in columns] for row in rows]
+    if "state" in columns and values.one("--output") != "json" and has_color(1):
+        return print_result(color_states(table(header, cells, terminal_width())))
+    return report(values, rows, header, cells)
 
 
 def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
@@ -59,10 +70,12 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
         running_names = {program.name for program in observed.own_programs(record.digest) if program.name}
         if missing := running_names - observed.hosts.keys():
             observed = readiness.observe(copy.run_dir, record.digest, {*observed.hosts, *missing})
-    ports = {}
+    ports, localhost = {}, {}
     if observed:
         for program in observed.own_programs(record.digest):
             ports[program.pid] = sorted({each.port for each in observed.listeners_of(program)})
+            localhost[program.pid] = program.localhost
+        warn_of_taken_ports(record.name, observed)
     return [
         {
             "app": record.name,
@@ -74,6 +87,8 @@ def _rows(copy: StateDir, saved: CopyRecord) -> list[Row]:
             "pid": row.pid,
             "ports": ports.get(row.pid or 0, []),
             "links": row.urls,
+            "focused": bool(observed and observed.focused),
+            "localhost": list(localhost.get(row.pid or 0) or ()),
         }
         for row in diagnosis.diagnose_copy(record, observed, has_runner=copy.has_runner())
     ]
@@ -126,7 +141,7 @@ def check(values: Values, _: list[str]) -> int:
             "kind": part.kind,
             "instances": part.instances,
             "needs": part.needs,
-            "links": [url(part.host, port) for port in part.opens],
+            "links": [link_url(part.host, port) for port in part.opens],
             "folder": None if part.kind == EXTERNAL else part.folder,
             "command": part.command[2] if part.command[:2] == ["/bin/sh", "-c"] else shlex.join(part.command),
         }

@@ -76,6 +76,8 @@ def handler_table(
     on(requests.Drain, draining.handle)
     on(requests.ChangeTags, programs.tagging.handle)
     on(requests.OpenPort, programs.open_requests.handle)
+    on(requests.SetFocus, programs.focus.handle)
+    on(requests.ReserveNames, programs.focus.reserve_names)
     on(requests.SyncSettings, partial(_sync_settings, context, cluster))
     on(requests.ServeMetrics, api.add_metrics)
     on(requests.StopSwitch, shutdown.down)
@@ -90,6 +92,7 @@ def handler_table(
     # These may be slow, so each runs in a process of its own, and returns its result.
     forked(requests.ManagePolicy, policy.answer)
     forked(requests.GetTrustStatus, lambda view, _: _trust_status(view, cluster.membership_path))
+    forked(requests.ForgetPorts, apps.forget_ports)
     listing(requests.GetStatus, queries.status)
     listing(requests.ListServices, queries.services)
     listing(requests.ListMembers, queries.members)

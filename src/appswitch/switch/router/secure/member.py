@@ -50,6 +50,9 @@ _ADJUST_DELAY = 0.02
 INTRODUCTION_TIMEOUT = 2.0
 #: Seconds between ledger comparisons with a random member: normally, and while a tunnel is down.
 SYNC_INTERVAL, RETRY_INTERVAL = 30.0, 3.0
+#: Seconds before a host starts a handshake with a peer that has just announced itself. Two handshakes that cross cancel
+#: each other, and WireGuard needs 5 s or more to recover.
+HANDSHAKE_DELAY = 0.5
 #: How often connections with removed hosts are searched for, once in each `CHECK_INTERVAL`.
 _MAX_RESET_ROUNDS = 60
 #: The causes in `SecureMember.problems` that mean that the ledger is not fully applied.
@@ -290,7 +293,7 @@ class SecureMember:
 
     async def _update_peers(self) -> None:
         try:
-            self.tunnels.probe_now(await self.mesh.update_peers())
+            self.tunnels.probe_now(await self.mesh.update_peers(), delay=HANDSHAKE_DELAY)
             self._set_problem("peers", None)
         except TunnelError as error:
             self._set_problem("peers", f"cannot configure the tunnel: {error}")

@@ -105,13 +105,13 @@ class TunnelMonitor:
             if self._mtus.pop(address, self._mesh.mtu) < self._mesh.mtu:
                 await self._mesh.set_path_mtu(address, self._mesh.mtu)
 
-    def probe_now(self, addresses: list[str]) -> None:
-        """Probe these tunnels afresh, which also starts their handshakes."""
+    def probe_now(self, addresses: list[str], delay: float = 0.0) -> None:
+        """Probe these tunnels afresh after `delay` seconds, which also starts their handshakes."""
         for host in self._identity.peers if addresses else ():
             if host.address in addresses:
-                self._start(host)
+                self._start(host, delay)
 
-    def _start(self, host: CertifiedHost) -> None:
+    def _start(self, host: CertifiedHost, delay: float = 0.0) -> None:
         def on_done(task: asyncio.Task[None]) -> None:
             if self._running.get(host.address) is task:
                 del self._running[host.address]
@@ -120,7 +120,7 @@ class TunnelMonitor:
 
         if outdated := self._running.get(host.address):
             outdated.cancel()
-        self._running[host.address] = task = asyncio.create_task(self._probe(host))
+        self._running[host.address] = task = asyncio.create_task(self._probe(host, delay))
         task.add_done_callback(on_done)
 
     async def check(self, host: CertifiedHost) -> tuple[bool, bool]:
@@ -133,8 +133,9 @@ class TunnelMonitor:
                     by_udp = not port or bool(await probes.measure(host.address, port, [MIN_MTU]))
         return by_tcp, by_udp
 
-    async def _probe(self, host: CertifiedHost) -> None:
+    async def _probe(self, host: CertifiedHost, delay: float) -> None:
         """Test the tunnel and then the TLS port. Repeat that once if either has newly failed."""
+        await asyncio.sleep(delay)
         is_blocked = False
         for _ in range(2):
             started, was_failing = time.monotonic(), self.health(host).is_failing

@@ -1,0 +1,69 @@
+"""The links of opened ports: a program called `fix.shop` is served at http://fix-shop.localhost.
+
+A link has one label without underscores before `.localhost`, because Rails, Next.js and Django accept no other.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import re
+from collections.abc import Container, Mapping, Sequence
+
+SUFFIX = ".localhost"
+#: The maximum length of a DNS label (RFC 1035), and the length of the digest that ends a shortened one.
+_MAX_LABEL, _DIGEST_LENGTH = 63, 8
+
+
+def link_label(name: str) -> str:
+    """Return the DNS label for a program's name. A long name is shortened, and ends with a digest."""
+    label = re.sub(r"-*[._][._-]*", "-", name).strip("-")
+    if 0 < len(label) <= _MAX_LABEL:
+        return label
+    digest = hashlib.sha256(name.encode()).hexdigest()[:_DIGEST_LENGTH]
+    return f"{label[: _MAX_LABEL - _DIGEST_LENGTH - 1].rstrip('-')}-{digest}".lstrip("-")
+
+
+def link_host(name: str) -> str:
+    """Return the host of a program's links, such as `fix-shop.localhost`."""
+    return link_label(name) + SUFFIX
+
+
+def link_url(name: str, port: int) -> str:
+    """Return the link to a port that a program has opened, such as `http://fix-shop.localhost:5173`."""
+    return f"http://{link_host(name)}" + ("" if port == 80 else f":{port}")
+
+
+def with_host(url: str, host: str) -> str:
+    """Return a link with another host."""
+    return re.sub(r"(?<=^http://)[^:/]+", host, url)
+
+
+def assign_labels(names: Sequence[str], previous: Mapping[str, str]) -> dict[str, str]:
+    """Map each label to one of the running `names`: the one that equals it, its previous owner, or the first."""
+    labels: dict[str, str] = {}
+    for name in names:
+        label = link_label(name)
+        if name == label or label not in labels or (previous.get(label) == name and labels[label] != label):
+            labels[label] = name
+    return labels
+
+
+def assigned_host(name: str, labels: Mapping[str, str]) -> str:
+    """Return the host that leads to a program. It is the full name if another program has the label."""
+    return link_host(name) if labels.get(link_label(name), name) == name else name + SUFFIX
+
+
+def name_for(host: str, opened: Container[str], labels: Mapping[str, str], reserved: Container[str]) -> str | None:
+    """Return the name that a Host header selects, or None.
+
+    A host selects one of the `opened` names in full, or any name by its label, or else whatever its parent domain
+    selects. A host whose label is `reserved` is the name of a program, perhaps a stopped one, and never a subdomain.
+    """
+    name = host.removesuffix(SUFFIX) if host.endswith(SUFFIX) else ""
+    while name:
+        if name in opened:
+            return name
+        if name in labels or link_label(name) in reserved:
+            return labels.get(name)
+        name = name.partition(".")[2]
+    return None
