@@ -91,6 +91,8 @@ class ClusterModel:
         self.admin, self.faults, self.services_made = self.nodes[0], [], 0
         #: Whether a fault may have kept a host from learning of a new member, address or key.
         self.is_stale = False
+        #: The names of the services of removed hosts, which must not stay reserved.
+        self.freed = set()
         self.options = "--resolver", self.outside.address, "--timings", self.random.choice(["local", "lan"])
         self.steps, self.began = [], time.monotonic()
 
@@ -193,7 +195,10 @@ class ClusterModel:
             node.known.clear()
             node.host.cli("leave", "--force")
         self.set_faults([fault for fault in self.faults if node not in (fault.at, fault.source)])
-        using.join(node.host, self.as_admin("token", *token_options).stdout.strip(), *self.options)
+        token = self.as_admin("token", *token_options).stdout.strip()
+        self.learn()
+        using.join(node.host, token, *self.options)
+        node.known = {*self.admin.known, self.admin.service}  # from its first program on
         self.admit(node)
 
     def spare(self):
@@ -210,6 +215,7 @@ class ClusterModel:
         """Remove a host. Its programs keep running, and its client keeps sending."""
         node = self.other_member()
         self.note(f"{node} is removed")
+        self.freed.add(node.service.name)
         self.retire_service(node)
         self.as_admin("members", "remove", str(node))
         node.is_member = False
@@ -244,6 +250,7 @@ class ClusterModel:
         self.check()
         if self.random.random() < 0.5:
             self.rotate()
+        self.freed.add(node.service.name)
         self.retire_service(node)
         self.power_off(node)
         node.is_member = False
@@ -370,6 +377,8 @@ class ClusterModel:
             lists = [[row["name"] for row in node.host.ask("trust-status")["hosts"] if row["state"] == "enrolled"]]
             lists += [[row["name"] for row in node.host.members("alive")]] * self.is_calm
             yield from (f"{node} has the members {each}, not {names}" for each in lists if sorted(each) != names)
+            reserved = {row["name"] for row in node.host.ask("reservations")["reservations"]}
+            yield from (f"{node} still reserves {name}" for name in reserved & self.freed)
 
     def check(self):
         found = []

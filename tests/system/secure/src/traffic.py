@@ -60,4 +60,4 @@ def transfer_all(targets, marker, timeout):
         return False
 
     with ThreadPoolExecutor(8) as pool:
-        return [target for target, passed in zip(targets, pool.map(transfer, targets)) if passed]
+        return [target for target, passed in zip(targets, pool.map(transfer, targets), strict=True) if passed]
