@@ -47,6 +47,8 @@ table ip {name} {{
 #: These rules avoid connection tracking, which would slow all of the host's traffic: the set `asked` admits the replies
 #: to its UDP clients. A SYN with AppSwitch's TCP option may be for a listener that is about to be added, so it is left
 #: to be repeated. Other connects get a reset, which is also the answer that 0.3.0 probes for.
+#: `socket wildcard` matches neither 0 nor 1 if a SYN is repeated, or meets an earlier connection in TIME_WAIT. So TCP
+#: in the ranges is admitted unless it finds a wildcard listener; if there is no listener, the kernel sends the reset.
 _OWN_PORTS = """
     set asked {{
         type ipv4_addr . inet_service . inet_service; flags dynamic, timeout; timeout 2m; size 65535;
@@ -64,6 +66,8 @@ _OWN_PORTS = """
         {accepted}
         ip saddr . udp sport . udp dport @asked accept
         tcp option 253 exists drop
+        meta l4proto tcp socket wildcard 1 reject with tcp reset
+        {in_ranges}
         meta l4proto tcp reject with tcp reset
         reject
     }}"""
@@ -94,7 +98,9 @@ def script(name: str, network: str, address: str, port: int, own: OwnPorts | Non
         accepted += [f"{either} >= {low} th dport <= {high} socket wildcard 0 accept" for low, high in own.ranges]
         if own.wildcard:
             accepted.append(f"tcp dport {{ {', '.join(map(str, own.wildcard))} }} accept")
-        ports = _OWN_PORTS.format(name=name, address=address, accepted="\n        ".join(accepted))
+        in_ranges = [f"tcp dport >= {low} tcp dport <= {high} accept" for low, high in own.ranges]
+        join = "\n        ".join
+        ports = _OWN_PORTS.format(name=name, address=address, accepted=join(accepted), in_ranges=join(in_ranges))
     return _TABLE.format(
         name=name, network=network, address=address, port=port, fragmentable=_MAX_FRAGMENTABLE, ports=ports
     )
