@@ -74,6 +74,12 @@ def test_a_running_copy_keeps_its_file_and_its_env_files(folder):
     shop.app("up", "-d", "--file", "Procfile.dev")
     shop.app("restart")
     assert seen.read_text() == "shared\n"
+    shop.app("down")
+    shop.write("Procfile.test", "other: exec SERVE 3000")
+    shop.app("up", "-d", "--file", "Procfile.test")
+    assert list(shop.ps()) == ["other"]
+    shop.app("down")
+    assert shop.app("ps", "--all", "-o", "json").stdout.strip() == "[]"
 
 
 def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):

@@ -52,7 +52,18 @@ def test_a_procfile_for_development_is_the_last_choice_and_is_named(shop):
     assert loader.unused_file_message(root / "Procfile", root) is None
     assert loader.unused_file_message(root / "Procfile", web).endswith("add --file web/Procfile.dev")
     shop.write({".foreman": "procfile: Procfile.local", "Procfile.local": "web: x"})
-    assert loader.unused_file_message(root / "Procfile", root).endswith("add --file Procfile.local")
+    assert loader.find_file(root) == root / "Procfile.local"
+    shop.write({"app.toml": PART})
+    assert loader.find_file(root) == root / "app.toml"
+
+
+@pytest.mark.parametrize("line", ['export PORT="${PORT:-3000}"', "PORT=3000 foreman start", "foreman start -p 3000"])
+def test_the_port_of_bin_dev_is_named(shop, line):
+    shop.load({"Procfile.dev": "web: x", "bin/dev": f"#!/bin/sh\n# not PORT=4000\n{line}\n"})
+    [warning] = shop.warnings
+    assert "set PORT=3000, or write port: 3000 into .foreman" in warning
+    assert values(shop.load({".foreman": "port: 3000"}), "PORT") == {"web": "3000"}
+    assert not shop.warnings
 
 
 @pytest.mark.parametrize("name", ["compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml"])

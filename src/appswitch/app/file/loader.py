@@ -57,7 +57,7 @@ def load(path: Path, name: str | None, environment: Mapping[str, str], options: 
 def default_name(path: Path) -> str:
     """Return the name of a file's copy, without reading its env files or includes. Raises SwitchError."""
     name, worktree = checkout(path.parent)
-    if not _is_procfile(path):
+    if not is_procfile(path):
         name = _parse_toml(path).name or name
     return f"{worktree}.{name}" if worktree else name
 
@@ -81,11 +81,17 @@ def find_file(start: Path) -> Path | None:
 
 def development_file(folder: Path) -> Path | None:
     """Return the Procfile that the folder's .foreman names, or else its Procfile.dev, if that exists."""
-    names = [DEVELOPMENT_FILE]
+    path = folder / DEVELOPMENT_FILE
+    return _foremans_file(folder) or (path if os.path.isfile(path) else None)
+
+
+def _foremans_file(folder: Path) -> Path | None:
+    """Return the Procfile of this folder that its .foreman names, if that exists."""
     with suppress(SwitchError):  # reported when a Procfile is loaded
-        names.insert(0, encodable(_foreman_options(folder, lambda _: None).procfile or ""))
-    paths = (folder / name for name in names if "/" not in name.removeprefix("./"))
-    return next((path for path in paths if _is_procfile(path) and os.path.isfile(path)), None)
+        name = encodable(_foreman_options(folder, lambda _: None).procfile or "")
+        if "/" not in name.removeprefix("./") and name and is_procfile(folder / name) and os.path.isfile(folder / name):
+            return folder / name
+    return None
 
 
 def unused_file_message(path: Path, start: Path) -> str | None:
@@ -104,7 +110,8 @@ def missing_file_message(folder: Path) -> str:
 
 
 def _standard_file(folder: Path) -> Path | None:
-    return _first_existing(folder, FILE_NAMES)
+    path = _first_existing(folder, FILE_NAMES)
+    return (_foremans_file(folder) or path) if path and is_procfile(path) else path
 
 
 def _first_existing(folder: Path, names: Sequence[str]) -> Path | None:
@@ -179,7 +186,7 @@ def _application_name(folder: str) -> str:
         return f"app-{label}"[:63]
 
 
-def _is_procfile(path: Path) -> bool:
+def is_procfile(path: Path) -> bool:
     return "procfile" in path.name.lower() and path.suffix != ".toml"
 
 
@@ -214,7 +221,7 @@ class _Loader:
         """Load the file at `path`, which runs under the name `host`."""
         folder, chosen = path.parent, None if includers else self._options.env_files
         chosen = chosen and [each for each in chosen if os.path.lexists(each) or not env_files.is_optional(each)]
-        if _is_procfile(path):
+        if is_procfile(path):
             document, paths = self._read_procfile(path, host, chosen)
         else:
             document = _parse_toml(path)
@@ -251,6 +258,11 @@ class _Loader:
             paths = self._env_paths(folder, options.env_files, options_path, options.env_line)
         variables = self._env_files.variables(paths, {APP_VARIABLE: host}, quiet=True)  # the link depends on the port
         port = options.port or variables.get("PORT", self._environment.get("PORT"))
+        if not port and path.name == DEVELOPMENT_FILE and os.path.isfile(script := folder / "bin/dev"):
+            with suppress(SwitchError):
+                if other := procfile.port_of_script(read_text(script)):
+                    advice = f"set PORT={other}, or write port: {other} into {foreman_options.FILE_NAME}"
+                    self._warn(f"{display_path(script)} starts at port {other}, but this does not run it: {advice}")
         return procfile.parse(display_path(path), read_text(path), port, options.formation, self._warn), paths
 
     def _env_paths(self, folder: Path, names: Sequence[str] | None, file: str, line: int) -> list[Path]:

@@ -17,6 +17,8 @@ _NAMED_PORT = re.compile(
     r"(?:(?<!\S)(?:-p|--port|PORT)[= ]?|(?<!\S)(?:-b|--bind|-S|runserver|http\.server)[= ](?:\S{0,64}:)?)"
     r"(\d{2,5})(?![\w.:])"
 )
+#: Matches the port that a script gives to foreman: `PORT="${PORT:-3000}"`, `PORT=3000`, `foreman start -p 3000`.
+_SCRIPT_PORT = re.compile(r"""^[^#\n]{0,200}?(?:\bPORT(?::-|:?=["']?)| (?:-p|--port)[= ])(\d{2,5})\b""", re.MULTILINE)
 _DATABASE = re.compile(
     r"(redis|valkey|keydb|rabbitmq|nats|kafka)(-[a-z]+-server|-server.*)?|postgres(ql)?|postmaster|pg(_ctl|bouncer)?"
     r"|(mysql|mariadb)(d|d.safe)?|mongo(d|db)?|memcached|beanstalkd|mosquitto|dragonfly|db|database"
@@ -57,6 +59,12 @@ def expected_port(command: Sequence[str], port: str) -> int:
     """Return the port on which a process will probably listen: the one that its command names, or else `port`."""
     match = _NAMED_PORT.search(" ".join(command))
     return (match and whole(match[1], 1, 65535)) or int(port)
+
+
+def port_of_script(text: str) -> int | None:
+    """Return the first port that a script such as Rails' bin/dev sets, unless it is the default."""
+    port = whole(match[1], 1, 65535) if (match := _SCRIPT_PORT.search(text)) else None
+    return None if port == _FIRST_PORT else port
 
 
 def mentions_port(command: Sequence[str]) -> bool:

@@ -216,17 +216,29 @@ def _require_file(values: Values) -> Path:
 
 
 def _find_file(values: Values, *, or_ended: bool = False) -> Path | None:
-    """Return the application file. A running Procfile.dev needs no --file, nor with `or_ended` one that ran last."""
+    """Return the application file. Another Procfile needs no --file while it runs, nor with `or_ended` after."""
     given, start = values.one("--file"), _search_start(values)
     path = loader.find_file(start) if given is None else loader.locate(Path(os.path.abspath(given)))
     if path is None:
         return None
     path = loader.canonical(path)
-    if given is None and (other := loader.development_file(path.parent)):
-        known = [(copy, record) for copy, record in known_copies(values) if _chosen_name(values) in (None, record.name)]
-        files = {record.file for copy, record in known if is_live(copy, record)}
-        if or_ended and files.isdisjoint(map(str, (path, other))):
-            files = {record.file for _, record in known}
-        if str(other) in files and str(path) not in files:
-            return other
-    return path
+    if given is not None:
+        return path
+    name = _chosen_name(values)
+    known = [
+        (copy, record)
+        for copy, record in known_copies(values)
+        if name in (None, record.name) and (record.file == str(path) or _stands_in_for(path, record, name))
+    ]
+    records = [record for copy, record in known if is_live(copy, record)]
+    files = {record.file for record in records or [record for _, record in known if or_ended]}
+    return Path(files.pop()) if len(files) == 1 else path
+
+
+def _stands_in_for(path: Path, record: CopyRecord, name: str | None) -> bool:
+    """Return whether a copy was started from another Procfile beside `path`, under `name` or the folder's own."""
+    other = Path(record.file)
+    if other.parent != path.parent or not loader.is_procfile(other) or not os.path.lexists(other):
+        return False
+    is_variant = loader.is_procfile(path) or other == loader.development_file(path.parent)
+    return is_variant and record.name == (name or loader.default_name(other))
