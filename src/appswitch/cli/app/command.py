@@ -86,9 +86,7 @@ COMMAND = Command(
         Option("--to", "DIR", "export: where to write the units (default: systemd's folder)"),
         Option("--user", "USER", "export: write system units that run as this user"),
         Option("--file", "FILE", "the file, or its folder (default: app.toml, Procfile or Procfile.dev)"),
-        Option(
-            "--env-file", "FILE", "read this instead of .env, or none; kept while the copy runs", short="-e", many=True
-        ),
+        Option("--env-file", "FILE", "read this instead of .env, or none; kept while it runs", short="-e", many=True),
         Option("--as", "NAME", "the copy's name (default: the application's, prefixed by a git worktree's name)"),
         OUTPUT,
         RUN_DIR,
