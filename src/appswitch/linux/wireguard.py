@@ -88,8 +88,7 @@ class WireGuardDevice:
     def is_intact(self, address: str) -> bool:
         """Return whether the device is up with its address, and its table is unchanged. This starts no subprocess."""
         try:
-            flags = _interface_ioctl(self.name, _SIOCGIFFLAGS, "H")
-            is_up = flags & _UP_AND_RUNNING == _UP_AND_RUNNING  # not if wireguard-go died
+            is_up = self._is_up()
             has_address = _interface_ioctl(self.name, _SIOCGIFADDR, "!4xI") == int(ipaddress.IPv4Address(address))
             if (generation := tunnel_rules.generation()) != self._generation:
                 if not self._loaded or tunnel_rules.content(self.name) != self._loaded:
@@ -98,6 +97,10 @@ class WireGuardDevice:
         except OSError:
             return False
         return is_up and has_address
+
+    def _is_up(self) -> bool:
+        """Return whether the device is up, which it is not if wireguard-go has died. Raises OSError."""
+        return _interface_ioctl(self.name, _SIOCGIFFLAGS, "H") & _UP_AND_RUNNING == _UP_AND_RUNNING
 
     def is_routed(self, address: str) -> bool:
         """Return whether the route to the tunnel's range has this host's tunnel `address` as its source."""
@@ -172,18 +175,29 @@ class WireGuardDevice:
         self.load_rules(rules)
         is_new = self._create() or _run("wg", "show", self.name, "private-key").strip() == "(none)"
         self.set_mtu(mtu)
-        try:
-            self._configure(f"[Interface]\nPrivateKey={_encode_key(secret)}\nListenPort={port}\n")
-            _run("ip", "link", "set", self.name, "up")
-            self._configure(f"[Interface]\nListenPort={port}\n")  # wireguard-go reports a taken port only when it is up
-        except TunnelError as error:
-            raise TunnelError(f"{error}; if UDP port {port} is in use, choose others with --gossip-port") from None
+        self._configure(f"[Interface]\nPrivateKey={_encode_key(secret)}\n")
+        if is_new or not self._listens_on(port):  # wireguard-go would reopen its socket, and lose packets
+            self._listen(port)
         for stale in addresses.assigned():
             if stale.interface == self.name and stale.address != address and ":" not in stale.address:
                 _run("ip", "address", "delete", f"{stale.address}/{stale.prefix}", "dev", self.name)
         _run("ip", "address", "replace", f"{address}/{self._network.prefixlen}", "dev", self.name)
         self.route(address)
         return is_new
+
+    def _listens_on(self, port: int) -> bool:
+        with suppress(OSError):
+            return self._is_up() and _run("wg", "show", self.name, "listen-port").strip() == str(port)
+        return False
+
+    def _listen(self, port: int) -> None:
+        """Set the UDP port, and bring the device up."""
+        try:
+            self._configure(f"[Interface]\nListenPort={port}\n")
+            _run("ip", "link", "set", self.name, "up")
+            self._configure(f"[Interface]\nListenPort={port}\n")  # wireguard-go reports a taken port only when it is up
+        except TunnelError as error:
+            raise TunnelError(f"{error}; if UDP port {port} is in use, choose others with --gossip-port") from None
 
     def _create(self) -> bool:
         """Create the device or restart wireguard-go, if necessary. Return whether it was."""
