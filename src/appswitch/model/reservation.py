@@ -4,7 +4,8 @@ Without this, a name would go to outside DNS, and an address to the default rout
 host therefore remembers what the others have. A reservation only stops that fallback: any live program outranks it.
 
 A host's *epoch* identifies one run of its router. A name that a host gives up within the epoch in which it had it is
-free again, because its program has ended. After a restart, the program may merely not have started yet.
+free again, because its program has ended. After a restart, the program may merely not have started yet. A shutdown
+ends the programs before the host leaves, so a name is reserved again if its host goes away soon after giving it up.
 """
 
 from __future__ import annotations
@@ -21,6 +22,8 @@ MAX_RESERVATIONS = 32_768
 #: documentation (RFC 6676), which no program can have or connect to. A negative answer would let resolvers search on.
 NOWHERE = pack("233.252.0.1")
 MAX_NAME_LENGTH = 255
+#: Seconds that a shutdown may take, from the end of a program until the others know that its host is gone.
+SHUTDOWN_TIME = 300.0
 
 
 class Reservation(NamedTuple):
@@ -65,6 +68,35 @@ def settle(
     }
     kept |= {each: epochs.get(each.host, remembered.get(each, 0)) for each in sorted(claimed)}
     return {reservation: epoch for reservation, epoch in kept.items() if reservation.host in members}
+
+
+class EndedClaims:
+    """What live hosts have given up within the last `SHUTDOWN_TIME`. Times are seconds of a monotonic clock."""
+
+    def __init__(self) -> None:
+        self._ended: dict[Reservation, tuple[int, float]] = {}  # the epoch and the time, oldest first
+
+    def epochs(self) -> dict[Reservation, int]:
+        return {reservation: epoch for reservation, (epoch, _) in self._ended.items()}
+
+    def has_expired(self, now: float) -> bool:
+        """Return whether `take_orphans` would forget any."""
+        return now - next(iter(self._ended.values()), (0, now))[1] > SHUTDOWN_TIME
+
+    def add(self, ended: Mapping[Reservation, int], now: float) -> None:
+        self._ended |= {reservation: (epoch, now) for reservation, epoch in ended.items()}
+        self._ended = dict(list(self._ended.items())[-MAX_RESERVATIONS:])
+
+    def take_orphans(self, claimed: Set[Reservation], live: Mapping[str, int], now: float) -> dict[Reservation, int]:
+        """Remove and return those whose host is gone or has restarted. `live` has the epoch of each live host."""
+        recent = {
+            reservation: (epoch, ended_at)
+            for reservation, (epoch, ended_at) in self._ended.items()
+            if now - ended_at <= SHUTDOWN_TIME and reservation not in claimed
+        }
+        orphans = {each: epoch for each, (epoch, _) in recent.items() if live.get(each.host) != epoch}
+        self._ended = {each: value for each, value in recent.items() if each not in orphans}
+        return orphans
 
 
 def excess(reservations: Iterable[Reservation], limit: int = MAX_RESERVATIONS) -> list[Reservation]:

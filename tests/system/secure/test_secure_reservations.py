@@ -58,6 +58,9 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
     both = ("db", "h2", False), ("cache", "h2", False)
     with lab.capture() as packets:
         away.cli("down", "--force")
+        await_reserved(member, *both, ("ended", "h2", False))  # as after a shutdown, which ends the programs first
+        await_reserved(admin, *both, ("ended", "h2", False))
+        admin.cli("reservations", "release", "ended")
         await_reserved(member, *both)
         wait_until(lambda: hooked("reaches('db')") == "EHOSTUNREACH", member.describe)  # its routes follow the table
         assert plain("send(conversation)") == "EHOSTUNREACH"

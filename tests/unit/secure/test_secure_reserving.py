@@ -11,7 +11,7 @@ from appswitch.cluster.ring import Ring
 from appswitch.model.address import pack
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Claim, Identity
-from appswitch.model.reservation import Reservation, excess, settle
+from appswitch.model.reservation import SHUTDOWN_TIME, EndedClaims, Reservation, excess, settle
 from appswitch.switch import membership
 from appswitch.switch.membership import Membership
 from appswitch.switch.supervisor.membership_file import MembershipFile
@@ -31,6 +31,18 @@ def test_a_reservation_ends_only_with_its_program_its_host_or_a_release():
     assert kept() == kept(epochs={"h2": 8}) == {DB: 7}  # the host is away, or has restarted
     assert kept(epochs={"h2": 7}) == kept(members=()) == kept(released=[DB]) == {}
     assert kept([DB], {"h2": 8}, released=[DB]) == {DB: 8}
+
+
+def test_a_name_is_reserved_again_if_its_host_goes_away_soon_after_its_program():
+    def orphans(live, claimed=(), now=SHUTDOWN_TIME):
+        ended = EndedClaims()
+        ended.add({DB: 7}, 0)
+        assert ended.has_expired(now) == (now > SHUTDOWN_TIME)
+        return ended.take_orphans(set(claimed), live, now), ended.epochs()
+
+    assert orphans({"h2": 7}) == ({}, {DB: 7})
+    assert orphans({}) == orphans({"h2": 8}) == ({DB: 7}, {})
+    assert orphans({}, now=SHUTDOWN_TIME + 1) == orphans({"h2": 8}, [DB]) == ({}, {})
 
 
 def test_a_host_with_many_names_displaces_only_its_own_oldest():

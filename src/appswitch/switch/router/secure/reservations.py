@@ -18,7 +18,7 @@ from appswitch.cluster.mirror import Mirror
 from appswitch.control.errors import SwitchError
 from appswitch.model.address import pack
 from appswitch.model.identity import DOMAIN, vip_behind
-from appswitch.model.reservation import MAX_RESERVATIONS, Reservation, excess, settle
+from appswitch.model.reservation import MAX_RESERVATIONS, EndedClaims, Reservation, excess, settle
 from appswitch.switch import reservation_file
 from appswitch.switch.reservation_file import SavedReservations
 from appswitch.switch.router.secure.member import SecureMember
@@ -46,6 +46,7 @@ class Reservations:
         self._path = reservation_file.path_beside(membership_path)
         self._reserved: dict[Reservation, int] = {}  # with the epoch of each one's host
         self._released: list[Reservation] = []
+        self._ended = EndedClaims()
         self._claimed: dict[tuple[str, bytes], set[Reservation]] = {}  # by host and key of the row
         self._notices: list[ReservationNotice] = []
         self._pin, self._left_out = b"", frozenset[str]()  # see `SavedReservations`
@@ -117,7 +118,8 @@ class Reservations:
                     before, inputs = inputs, (member.ledger.digest, self._mirror.complete_epochs())
                     if before is None or before[0] != inputs[0]:  # the authority may have changed
                         self._read_notices(member)
-                    if self._changed.is_set() or inputs != before or _WRITE_PROBLEM in member.problems:
+                    is_due = self._ended.has_expired(time.monotonic()) or _WRITE_PROBLEM in member.problems
+                    if self._changed.is_set() or inputs != before or is_due:
                         started_at = time.process_time()
                         await self.update(member)
                         await asyncio.sleep(max(_MIN_PAUSE, _PAUSE_FACTOR * (time.process_time() - started_at)))
@@ -148,7 +150,8 @@ class Reservations:
                 self._publish(member, {each: epoch for each, epoch in self._reserved.items() if wanted[each]})
             except OSError as error:
                 problem = _table_problem(error)
-            current = SavedReservations(dict(self._reserved), self._released, self._pin, self._left_out)
+            remembered = self._ended.epochs() | self._reserved  # this host may shut down along with the others
+            current = SavedReservations(remembered, self._released, self._pin, self._left_out)
             if current != self._saved:
                 try:
                     await asyncio.to_thread(reservation_file.save, self._path, self._label, current)
@@ -162,11 +165,17 @@ class Reservations:
         return {reservation for reservations in self._claimed.values() for reservation in reservations}
 
     def _settle(self, member: SecureMember, claimed: set[Reservation]) -> None:
+        replica, now = self._mirror.replica, time.monotonic()
+        live = {host: replica.version(host)[0] for host in replica.versions() if replica.known(host)}
+        self._reserved = before = self._ended.take_orphans(claimed, live, now) | self._reserved
+        epochs = self._mirror.complete_epochs()
         offered = {each: epoch for notice in self._notices for each, epoch in notice.reserved.items()}
         others = self._find_hosts(member, {each.host for each in offered})
         self._released = [each for each in self._released if each not in claimed and each.host in others]
         released = {*self._released, *(each for notice in self._notices for each in notice.released)}
-        self._reserved = settle(offered | self._reserved, claimed, self._mirror.complete_epochs(), others, released)
+        self._reserved = settle(offered | before, claimed, epochs, others, released)
+        freed = before.keys() - self._reserved.keys()
+        self._ended.add({each: before[each] for each in freed if epochs.get(each.host) == before[each]}, now)
         if dropped := excess(self._reserved):
             for reservation in dropped:
                 del self._reserved[reservation]
