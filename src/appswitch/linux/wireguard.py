@@ -246,8 +246,8 @@ class WireGuardDevice:
     def remove(self) -> None:
         """Delete the device with its route and rules. wireguard-go exits when its device is gone."""
         has_rules = False
-        with suppress(OSError):
-            has_rules = bool(tunnel_rules.content(self.name))
+        with suppress(TunnelError):  # not by netlink: a switch of 0.3.0 calls this with its own version of that module
+            has_rules = bool(_run("nft", "list", "table", "ip", self.name))
         if not (self.exists or has_rules):
             return
         if self.exists:
