@@ -49,13 +49,18 @@ class HostEndpoint(NamedTuple):
 
 
 class HostRemoval(NamedTuple):
-    """The circumstances of a removal. All but `keeps_token` are only informative, and may be empty."""
+    """The circumstances of a removal. All but `keeps_token` may be empty."""
 
     keeps_token: bool = False
     time: int = 0  # Unix time
     user: str = ""
     host: str = ""
     reason: str = ""
+
+    @property
+    def is_for_absence(self) -> bool:
+        """Whether an admin host has removed an ephemeral host without a user's command."""
+        return bool(self.host and self.reason and not self.user)
 
 
 class Checkpoint(NamedTuple):

@@ -21,12 +21,19 @@ def members(host):
     return sorted(using.identity(host).ledger.members)
 
 
-def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts):
+def reserved(host):
+    return [(row["name"], row["host"]) for row in host.ask("reservations")["reservations"]]
+
+
+def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts, udp_on):
     admin, two, three = lab = hosts(3)
     using.found(admin)
     token = admin.cli("token", "--ephemeral", "--absence", f"{ABSENCE}s").strip()
     lab.at_once(lambda host: join(host, token), [two, three])
     lab.await_members()
+    web = using.server(udp_on, three, "web")
+    for host in (admin, two):
+        host.wait_service("web", 80, count=2)
     lab.split([admin], [two, three])
     wait_until(lambda: len(admin.members("failed")) == 2, admin.describe, PATIENCE)
     time.sleep(ABSENCE + 6)  # nothing must happen, also after the 4 s in which the admin would ask the others
@@ -34,7 +41,11 @@ def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts):
     using.power_off(three)
     lab.heal()
     wait_until(lambda: members(two) == ["h1", "h2"], admin.describe, 2 * PATIENCE)
+    web.close()
     assert "ephemeral, and absent" in refusal(three, "up")
+    two.cli("down")
+    two.up()
+    assert reserved(admin) == reserved(two) == [("web", "h3")]  # blocking a host's packets does not free its names
     three.cli("leave")
     join(three, token)  # the token is kept
     [created, *joins, removal, _] = admin.cli("audit", "-o", "json")

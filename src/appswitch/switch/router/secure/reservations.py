@@ -50,6 +50,7 @@ class Reservations:
         self._claimed: dict[tuple[str, bytes], set[Reservation]] = {}  # by host and key of the row
         self._notices: list[ReservationNotice] = []
         self._pin, self._left_out = b"", frozenset[str]()  # see `SavedReservations`
+        self._absent: set[str] = set()  # the hosts that were removed for their absence
         # What the table, the file and this host's records have.
         self._in_table: dict[Reservation, bool] = {}
         self._saved = SavedReservations({}, [])
@@ -188,15 +189,18 @@ class Reservations:
             member.set_problem(_LIMIT_PROBLEM, None)
 
     def _find_hosts(self, member: SecureMember, offered: set[str]) -> set[str]:
-        """Return the hosts that may have reservations: the other members, and those that a rotation has left out.
+        """Return the hosts that may have reservations: the other members, and those that no user has removed.
 
+        Hosts that were removed for their absence may only be cut off. They count while the ledger lists them.
         `offered` are those for which an admin has reservations. The ledger has no trace of a host that was left out.
         """
         ledger, mentioned = member.ledger, {each.host for each in (*self._reserved, *self._released)}
         candidates = mentioned if self._pin not in (b"", ledger.authority.pin) else mentioned & self._left_out
         self._pin = ledger.authority.pin
-        self._left_out = frozenset((candidates | offered) - {host.name for host in ledger.certified()})
-        return {host.name for host in member.identity.peers} | self._left_out
+        certified, absent = {host.name for host in ledger.certified()}, ledger.removed_for_absence()
+        self._absent = absent | ((self._absent & offered) - certified)  # an admin's notice may lag behind the ledger
+        self._left_out = frozenset((candidates | (offered - self._absent)) - certified)
+        return ({host.name for host in member.identity.peers} | self._left_out | absent) - {self._mirror.me}
 
     def _publish(self, member: SecureMember, held: dict[Reservation, int]) -> None:
         """Replace this host's notices. Only an admin has any."""
