@@ -152,6 +152,7 @@ class SecureMember:
             await asyncio.wait_for(self.introduced.wait(), INTRODUCTION_TIMEOUT if wait else 0)
         if wait and self._reached:  # the members may know a later endpoint than the trust file
             await self.clones.refuse_start(self._router.here.bind)
+            await self.announce()  # that endpoint may name a restored host as an admin
         self._router.spawn(self.clones.watch())
         await self.tunnels.begin([address for address, _ in self.seeds()])
         self._router.spawn(self._maintain())
