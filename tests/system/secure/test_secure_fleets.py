@@ -46,14 +46,18 @@ def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts, udp_on):
     two.cli("down")
     two.up()
     assert reserved(admin) == reserved(two) == [("web", "h3")]  # blocking a host's packets does not free its names
-    three.cli("leave")
-    join(three, token)  # the token is kept
+    join(three, token)  # the token is kept, and no `leave` is needed
+    lab.await_members()
     [created, *joins, removal, _] = admin.cli("audit", "-o", "json")
     assert (created["action"], created["who"], created["source"]) == ("token-created", "root", "h1")
     assert {(row["who"], row["source"]) for row in joins} == {
         (f"token {created['subject']}", host.address) for host in (two, three)
     }
     assert (removal["action"], removal["subject"], removal["source"]) == ("removed", "h3", "h1")
+    admin.cli("members", "remove", "h3", "--keep-token")
+    wait_until(lambda: not reserved(admin), admin.describe)
+    three.cli("down")
+    assert "run `appswitch leave`" in refusal(three, "up", "--join", token)
 
 
 def test_concurrent_removals_a_long_history_and_a_restored_admin(hosts):

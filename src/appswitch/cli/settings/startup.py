@@ -7,11 +7,12 @@ from dataclasses import replace
 
 from appswitch.cli.settings.sources import Config
 from appswitch.cluster import underlay
+from appswitch.cluster.token import encode
 from appswitch.control.paths import RunDir
 from appswitch.linux import addresses, cpus
 from appswitch.model.exposure import ANY4, ANY6
 from appswitch.model.placement import MAX_DEFAULT_WORKERS
-from appswitch.switch import address_range, membership
+from appswitch.switch import address_range, membership, trust_file
 from appswitch.switch.settings.effective import Settings
 from appswitch.switch.settings.parsers import group_id
 from appswitch.switch.settings.spec import SWITCH_SETTINGS, ClusterSpec, SwitchSpec
@@ -53,9 +54,15 @@ def with_cluster(settings: Settings, config: Config) -> Settings:
     member = membership.resolve(config.cluster, last, lambda: membership.default_name(settings.run_dir), network)
     settings = settings.with_value(SwitchSpec.network, network if has_range else address_range.of_cluster(member.label))
     rejoining = member.continues(last)
+    if member.secure and (token := config.cluster.token) and token.pin and _is_removed(settings.membership_path):
+        member, rejoining = replace(member, enrollment=encode(token)), False  # the router checks why it was removed
     # A token in the settings file has done its job after the first join, and must not delay or stop a boot.
     must_join = config.cluster.token is not None and not (rejoining and config.is_from_file(ClusterSpec.token))
     return replace(settings, cluster=member, must_join=must_join, rejoining=rejoining)
+
+
+def _is_removed(membership_path: str) -> bool:
+    return (stored := trust_file.load(membership_path)) is not None and stored.is_removed
 
 
 def last_membership(config: Config, run_dir: RunDir, uid: int) -> membership.Membership | None:

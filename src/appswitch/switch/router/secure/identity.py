@@ -70,6 +70,11 @@ class HostCredentials:
         return self.ledger.is_member(self.signer.public) and not self.is_left_out
 
     @property
+    def is_removed_for_absence(self) -> bool:
+        details = self.ledger.removal_of(self.signer.public)
+        return details is not None and details.is_for_absence and not self.is_left_out
+
+    @property
     def peers(self) -> list[CertifiedHost]:
         """The other members, or none if this host was removed."""
         return (
@@ -138,10 +143,10 @@ def removal_message(identity: HostCredentials) -> str:
             "with a new token"
         )
     ledger, key = identity.ledger, identity.host.key
-    if (details := ledger.removal_of(key)) and details.host and details.reason:
+    if (details := ledger.removal_of(key)) and details.is_for_absence:
         return (
-            f"this host was removed from the cluster ({details.reason}): run `appswitch leave`; to return, join with "
-            "a token"
+            f"this host was removed from the cluster ({details.reason}): to return, stop the switch if it is up, and "
+            "run `appswitch up --join TOKEN`"
         )
     reason = "has lost its name to another in" if ledger.host(key) and not details else "was removed from"
     return f"this host {reason} the cluster: run `appswitch leave`; to return, join with a new token"

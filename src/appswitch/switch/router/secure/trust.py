@@ -104,6 +104,11 @@ class Trust:
         """Return the path beside which to save a new identity without replacing an existing one, and its keys."""
         keys, path = self._host_keys(), identity_files.path_for_join(self._membership_path)
         earlier = None if keys.authority else trust_file.load(path)
+        if self._settings.secure and keys.is_removed:  # only a host that was removed for its absence returns by itself
+            if not (former := HostCredentials(self._membership_path, keys)).is_removed_for_absence:
+                raise SwitchError(removal_message(former))
+            staged = trust_file.load(path)
+            keys, earlier = new_keys(keys.label), staged if staged and staged.secret != keys.secret else None
         return path, earlier if earlier is not None and earlier.label == keys.label else keys
 
     def _host_keys(self) -> TrustState:
