@@ -250,7 +250,6 @@ class ClusterModel:
         self.check()
         if self.random.random() < 0.5:
             self.rotate()
-        self.freed.add(node.service.name)
         self.retire_service(node)
         self.power_off(node)
         node.is_member = False
