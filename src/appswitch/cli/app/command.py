@@ -98,7 +98,7 @@ COMMAND = Command(
     restart [PART]...    read the file again, and restart them
     logs [PART]...       print their output
     ps                   list the parts, their states, ports and links
-    focus [NAME]         lead this machine's localhost to this copy, at all its TCP ports
+    focus [NAME]         lead this machine's localhost to this copy's TCP ports
     run -- CMD...        run a command inside the application
     exec PART [-- CMD]   become one part, for a debugger or a unit
     check                check the file, and list its parts
