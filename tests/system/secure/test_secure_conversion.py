@@ -68,6 +68,29 @@ def test_no_connection_is_lost(appswitch_command, udp_on, kernel_on):
             actor.close()
 
 
+def test_upgrades_and_router_restarts_lose_no_connection(hosts, udp_on, kernel_on):
+    one, two = lab = hosts(2)
+    using.secure(lab)
+    server(udp_on, two, "web")
+    server(kernel_on, two, "fast")
+    callers = {"web": client(udp_on, one), "fast": client(kernel_on, one)}
+    for name, caller in callers.items():
+        await_reached(caller, name)
+    with slow_link(one.namespace, 0.05):
+        for name, caller in callers.items():
+            caller(_LOAD % f"lambda: reaches({name!r})")
+        for host in lab:
+            router = using.pid_of(host, "router")
+            os.kill(router, signal.SIGKILL)
+            wait_until(lambda host=host, router=router: using.pid_of(host, "router") != router, host.describe)
+            lab.await_members()
+            host.up("--upgrade")
+            lab.await_members()
+        for caller in callers.values():
+            caller(_END)
+    assert [set(caller("outcomes")) for caller in callers.values()] == [{"True"}] * 2
+
+
 def test_an_interrupted_conversion_is_resumed(hosts, udp_on, appswitch_command, public):
     using.need_wireguard()
     admin, old, away = lab = hosts(3)
