@@ -54,10 +54,7 @@ static int copy_descriptor(const struct call *call, int number, bool may_be_clos
 }
 
 /* Duplicate one of the caller's descriptors. Raises if it is not open. */
-int caller_copy(const struct call *call, int number)
-{
-    return copy_descriptor(call, number, false);
-}
+int caller_copy(const struct call *call, int number) { return copy_descriptor(call, number, false); }
 
 /* Duplicate the descriptor in the call's first argument. If it is not open, answer with EBADF and return -1.
  * Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.

@@ -155,6 +155,5 @@ bool build_namespaces(struct launch *launch)
     return unshare_with_host_settings() && has_ipv6() && open_device(launch) && set_sysctls() &&
            ask_for_recipe(launch) && configure_network(launch->recipe.netlink) && open_sockets(launch->fds) &&
            mount_host_files(launch->control.run_dir, launch->recipe.hosts) &&
-           mount_root_files(launch->control.run_dir, &launch->root_files) &&
-           mount_interfaces(launch->control.run_dir);
+           mount_root_files(launch->control.run_dir, &launch->root_files) && mount_interfaces(launch->control.run_dir);
 }
