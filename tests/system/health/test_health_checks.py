@@ -38,6 +38,9 @@ def test_a_server_that_refuses_its_name_is_asked_for_localhost(shared: Switch, a
     for status in (400, 403):
         server(f"site.refusal = b'HTTP/1.1 {status} No\\r\\n\\r\\n' + bytes(500_000); site.status = {status + 100}")
         await_states(shared, "picky", "unhealthy", reason=f"HTTP status {status + 100}")
+    server("site.requests.clear()")
+    wait_until(lambda: len(server("site.requests")) >= 3, shared.describe)
+    assert all("Host: localhost\r\n" in request for request in server("site.requests"))  # although they fail
     server("site.status = 200")
     await_states(shared, "picky", "up")
     server("site.requests.clear()")

@@ -29,6 +29,8 @@ _NONBLOCKING = int(socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
 _MAX_HEAD, _MAX_RESPONSE = 4096, 1 << 20
 #: The maximum number of closed listeners, or of results of earlier checks, that one probe skips.
 _MAX_TRIES = 8
+#: The name is tried again after this many answers of 4xx for `localhost`, and whenever their number has doubled.
+_FIRST_NAME_RETRY = 8
 _NO_RUNNER = "the process that runs the command (appswitch-check) has exited: restart the program"
 
 
@@ -76,8 +78,8 @@ class ConnectionProbe:
 
     That is a Unix listener. A *carrier* connection to it brings the program's socket, and a `Note` with its addresses.
 
-    If the server refuses the program's name as Host, the same check asks again for `localhost`. Later checks begin with
-    that for as long as they pass, because servers log each refusal.
+    If the server refuses the program's name as Host, the same check asks again for `localhost`. Later checks keep to
+    that, because servers log each refusal. They return to the name if `localhost` seems to be the wrong site.
     """
 
     def __init__(self, worker: Worker, program: TrappedProgram, check: Check, report: Report) -> None:
@@ -87,10 +89,16 @@ class ConnectionProbe:
         self._watched: socket.socket | None = None
         self._handle = self._received = 0
         self._head = b""
-        self._uses_fallback = self._fallback_passed = False
+        self._uses_fallback = self._name_has_passed = False
+        self._last_failure, self._client_errors = "", 0
 
     def start(self) -> None:
-        self._uses_fallback, self._fallback_passed = self._fallback_passed, False
+        failure, self._last_failure = self._last_failure, ""
+        if self._uses_fallback and failure:
+            is_client_error = failure.startswith("HTTP status 4")
+            self._client_errors += is_client_error
+            is_due = self._client_errors >= _FIRST_NAME_RETRY and self._client_errors.bit_count() == 1
+            self._uses_fallback = not (self._name_has_passed or (is_client_error and is_due))
         self._attempt()
 
     def _attempt(self) -> None:
@@ -157,7 +165,8 @@ class ConnectionProbe:
             self._retry_with_fallback(self._watched, failure)
             return
         if failure is not None:
-            self._fallback_passed = self._uses_fallback and not failure
+            self._last_failure = failure
+            self._name_has_passed |= not (failure or self._uses_fallback)
             self._report(failure)
         if not data or self._received > _MAX_RESPONSE:
             self.stop()
