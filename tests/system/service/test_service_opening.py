@@ -20,6 +20,7 @@ from appswitch.control.requests import ControlRequest
 from appswitch.model.opening_http import MAX_HEAD
 from appswitch.trap.inbound.opened_arrivals import MAX_WAITING, TIMEOUT
 from support import modes
+from support.client_hello import client_hello
 from support.program import DEADLINE, wait_until
 from support.switch import Switch
 from system.service.acting import Actor, start_actor
@@ -178,7 +179,7 @@ def test_the_socket_itself_arrives_unread_in_any_family(shared: Switch, actor: S
 def test_errors_are_readable_and_a_full_queue_waits(shared: Switch, actor: Start, port: int) -> None:
     server = actor("busy", options=["--open", f"{port}:80"])
     server("l = listen(80, backlog=0)")
-    assert code(exchange(port, b"\x16\x03\x01\x02\x00")) == 400
+    assert code(exchange(port, client_hello(None))) == 400
     assert code(exchange(port, b"GET / HTTP/1.0\r\n\r\n")) == 400
     assert code(exchange(port, b"GET / HTTP/1.1\r\nCookie: " + b"c" * MAX_HEAD)) == 431
     assert exchange(port, b"HEAD / HTTP/1.1\r\nHost: localhost\r\n\r\n").endswith("\r\n\r\n")

@@ -1,6 +1,6 @@
 """Accepts clients at opened and forwarded ports, peeks at their Host header, and hands each to the right program.
 
-A link's host selects a program by name. Plain `localhost` and other protocols than HTTP lead to the focused application
+A link's host, in HTTP or TLS, selects a program by name. Plain `localhost` and other protocols lead to the focused copy
 of the client's own user. The supervisor binds such a port and listens. Every worker with a program that holds it
 accepts there, for all names. No data is consumed, so the program reads the whole request. A client that cannot be
 delivered gets an HTTP error. A `row` describes a listener, and a `Note` has the addresses that its program will see.
@@ -24,7 +24,7 @@ from appswitch.channel import messages
 from appswitch.linux import sock_diag
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.view import view
-from appswitch.model import opening, opening_http
+from appswitch.model import opening, opening_http, opening_tls
 from appswitch.model.address import pack
 from appswitch.model.exposure import PublishedSocket
 from appswitch.model.opening_http import MAX_HEAD, BadRequest, HttpError, NoHost, host_of
@@ -45,7 +45,6 @@ MAX_WAITING = 256
 _SILENCE, _PAUSE = 0.1, 0.5
 #: The maximum number of listeners whose protocol is remembered.
 _MAX_LEARNED = 4096
-_TLS_HANDSHAKE = b"\x16"
 #: Edge-triggered, because bytes that were only peeked at keep a socket readable.
 _MORE_DATA = select.EPOLLIN | select.EPOLLRDHUP | select.EPOLLET
 _HANGUP = select.EPOLLRDHUP | select.EPOLLHUP | select.EPOLLERR
@@ -57,9 +56,10 @@ class _Client:
     address: bytes
     port: int
     host_port: int
-    host: str = ""  # stays empty for other protocols than HTTP
+    host: str = ""  # stays empty unless HTTP or TLS names one
     name: str = ""  # of the service that it is routed to
     is_web: bool = False  # it speaks HTTP or TLS, so it may be a browser
+    is_tls: bool = False
     wants_body: bool = True
     uid: int | None = None
     handle: int = 0  # of its watch in the event loop
@@ -172,9 +172,10 @@ class OpenedPorts:
                 self._close(client)
             return True
         client.wants_body = not data.startswith(b"HEAD ")
-        client.is_web = data.startswith(_TLS_HANDSHAKE) or opening_http.begins_request(data)
+        client.is_tls = opening_tls.begins_hello(data)
+        client.is_web = client.is_tls or opening_http.begins_request(data)
         try:
-            host = host_of(data)
+            host = opening_tls.host_of(data) if client.is_tls else host_of(data)
         except BadRequest as error:
             if isinstance(error, NoHost) and self._focused(client):
                 self._on_other_protocol(client)
@@ -286,6 +287,8 @@ class OpenedPorts:
             service = self._focused(client)
             if client.is_web:
                 focus_mark.put(client.sock.fileno())
+        elif client.is_tls:
+            service = self._targets.named_copy(client.host, client.host_port, self._user(client))
         else:
             service = self._targets.named(client.host, client.host_port, lambda: self._user(client))
         if service is None:
@@ -338,7 +341,7 @@ class OpenedPorts:
     # errors -----------------------------------------------------------------------------------------
 
     def _refuse_routed(self, client: _Client, error: HttpError) -> None:
-        """Send the error to an HTTP client, and reset any other."""
+        """Send the error to a client that has named a host, and reset any other."""
         if client.host:
             self._refuse(client, error)
         else:
@@ -350,10 +353,11 @@ class OpenedPorts:
         """Respond, then read until the client closes. Closing with unread data would reset it, and lose the error."""
         self._leave(client)
         self._worker.counters.add("exposed_refused")
-        sock = client.sock
+        sock, is_alert = client.sock, client.is_tls and client.host
+        response = opening_tls.alert(error.status) if is_alert else error.encode(with_body=client.wants_body)
         with suppress(OSError):  # the client is gone, which `_discard` notices
             sock.setsockopt(SOL_SOCKET, SO_LINGER, END_AT_CLOSE)
-            sock.send(error.encode(with_body=client.wants_body), MSG_DONTWAIT | MSG_NOSIGNAL)
+            sock.send(response, MSG_DONTWAIT | MSG_NOSIGNAL)
             sock.shutdown(SHUT_WR)
         self._enter(self._refused, client, self._close)
         client.handle = self._events.watch(sock.fileno(), lambda _: self._discard(client))

@@ -67,6 +67,13 @@ class OpenedTargets:
         targets = _admitting(opened.get(name, ()), user) or _admitting(forwarded.get(name, ()), user)
         return OpenedService(name, targets) if targets else None
 
+    def named_copy(self, host: str, host_port: int, uid: int | None) -> OpenedService | None:
+        """Return what a link's host leads to, if that is one of this user's own copies."""
+        if (service := self.named(host, host_port, lambda: uid)) is None:
+            return None
+        own = [target for target in service.targets if target.copy and target.copy[0] == uid]
+        return OpenedService(service.name, own) if own else None
+
     def focused(self, host_port: int, uid: int | None) -> OpenedService | None:
         """Return what plain `localhost` leads to for a user, who only ever reaches their own copies."""
         self._refresh()
