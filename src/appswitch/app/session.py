@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable
 from contextlib import closing, suppress
 
+from appswitch.app.keyboard import POLL_INTERVAL, Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.runner.clients import MAX_MESSAGE
 from appswitch.app.state import CopyRecord, StateDir
@@ -34,6 +35,8 @@ class Session:
         self.file = self.warning = ""
         self.survivors: list[int] = []
         self.is_distributed = self.is_kept = self.is_ending = self.has_ended = self.is_closed = False
+        self.takes_input = False  # released runners do not
+        self.keyboard: Keyboard | None = None  # is read during `wait`
 
     def send(self, op: str, **fields: object) -> None:
         """Send a request. This is safe to call from a signal handler."""
@@ -49,8 +52,10 @@ class Session:
                 self._on_event(received[0])
                 continue
             remaining = None if deadline is None else deadline - time.monotonic()
-            if (remaining is not None and remaining <= 0) or not select.select([self._sock], [], [], remaining)[0]:
+            if remaining is not None and remaining <= 0:
                 return False
+            if not self._await_data(remaining):
+                continue
             try:
                 self._incoming.receive(self._sock)
             except OSError:
@@ -60,6 +65,20 @@ class Session:
     def close(self) -> None:
         self._sock.close()
 
+    def _await_data(self, timeout: float | None) -> bool:
+        """Return whether the runner has sent something. This may return early, such as after reading the keyboard."""
+        if (keyboard := self.keyboard) is None or keyboard.fd is None:
+            return bool(select.select([self._sock], [], [], timeout)[0])
+        fds = [self._sock.fileno()]
+        if keyboard.is_ours:
+            fds.append(keyboard.fd)
+        else:
+            timeout = min(timeout or POLL_INTERVAL, POLL_INTERVAL)
+        readable = select.select(fds, [], [], timeout)[0]
+        if keyboard.fd in readable:
+            keyboard.read()
+        return self._sock.fileno() in readable
+
     def _on_event(self, event: wire.Message) -> None:
         if event["event"] == "lines":
             self._on_lines(event["key"], [LogLine(*line) for line in event["lines"]])
@@ -68,6 +87,7 @@ class Session:
             self.file, self.survivors, self._answered = event["file"], event["survivors"], event["answered"]
             self.is_distributed, self.warning = event["distributed"], event["warning"]
             self.is_kept, self.is_ending, self.has_ended = event["kept"], event["ending"], event["ended"]
+            self.takes_input = event.get("input", False)
 
     def _on_closed(self) -> None:
         self.is_closed = True

@@ -32,8 +32,8 @@ class Folder:
             text = text.replace(word.upper(), " ".join([*self._part, word]))
         (self.path / name).write_text(textwrap.dedent(text))
 
-    def start(self, *words, env=None, **popen):
-        argv = [str(self.switch._command(self._person)), "app", *words]
+    def start(self, *words, env=None, under=(), **popen):
+        argv = [*under, str(self.switch._command(self._person)), "app", *words]
         env = {"EVENTS": str(self._events)} | (env or {})
         self._programs.append(self.switch.start(argv, "app", self._person, env, **({"cwd": self.path} | popen)))
         return self._programs[-1]

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from support import modes
+from support.client_hello import client_hello
 from support.hosts import Host
 from support.program import DEADLINE, wait_until
 from support.released import Versions, use
@@ -29,6 +30,7 @@ SHOP = """
     expose = "127.0.0.1:5432:5432"
 """
 WEB = '[web]\nrun = "SERVER web:3000"\nopen = 3000'
+UNRECOGNIZED_NAME = b"\x15\3\3\0\2\2\x70"
 
 
 class Laptop:
@@ -59,6 +61,15 @@ class Laptop:
                 return sock.recv(65536).decode()
         except ConnectionError as error:
             return type(error).__name__
+
+    def tls(self, name, **keywords):
+        """The copy that gets a ClientHello in two segments, or else the refusal."""
+        with self.connect(3001, **keywords) as sock:
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            sock.sendall((hello := client_hello(name))[:50])
+            self.get()  # lets the switch see the first segment alone
+            sock.sendall(hello[50:])
+            return sock.recv(65536).split()[0]
 
     def get(self, host="localhost", port=3000, **keywords):
         with self.connect(port, **keywords) as sock:
@@ -91,18 +102,26 @@ def test_localhost_follows_the_focus(new_laptop):
     host = laptop.host
     host.up("--workers", "2")
     shop, fix = laptop.folder("shop", SHOP), laptop.folder("fix", SHOP)
-    shop.app("up", "-d")
-    assert "port 5432 of this host leads to shop" in fix.app("up", "-d", "--as", "fix.shop").stderr
+    for folder in (shop, fix):
+        folder.write(".env", "AUTH=http://localhost:3000/in\nDB=pg://localhost:3000\nMAIL=http://localhost:30001")
+    first, second = shop.app("up", "-d").stderr, fix.app("up", "-d", "--as", "fix.shop").stderr
+    assert "port 5432 of this host leads to shop" in second
+    assert ("also at http://localhost:3000," in first, "AUTH" in first) == (True, False)
+    assert (second.count("localhost:3000 in AUTH leads"), "also at http://localhost" in second) == (1, False)
 
     # The first copy has the focus, for every protocol and for its own user alone.
     spare = laptop.connect(3000)  # as a browser opens them in advance
     assert [laptop.get(name) for name in ("localhost:3000", "127.0.0.1", "0.0.0.0")] == ["shop"] * 3
     assert laptop.get("[::1]", address="::1") == "shop"
-    assert [laptop.say(3001, data) for data in (b"\x16\x03", b"hello")] == ["shop \x16\x03", "shop hello"]
+    assert [laptop.say(3001, data) for data in (b"\x16\0", b"hello")] == ["shop \x16\0", "shop hello"]
+    names = (None, "localhost", "fix-shop.localhost", "a.fix.shop.localhost")
+    assert [laptop.tls(name) for name in names] == [b"shop", b"shop", b"fix.shop", b"fix.shop"]
+    assert laptop.tls("other.localhost") == laptop.tls("example.com") == UNRECOGNIZED_NAME
+    assert laptop.tls("shop.localhost", uid=0) == laptop.tls("localhost", uid=0) == UNRECOGNIZED_NAME
     assert [laptop.say(3002, b"") for _ in range(2)] == ["shop greets 1\n", "shop greets 2\n"]
     assert get(spare, "fix-shop.localhost") == "fix.shop"
     assert (laptop.get("example.com"), laptop.get("other.localhost"), laptop.get(uid=0)) == (404, 404, 404)
-    assert laptop.say(3001, b"\x16\x03", uid=0).startswith("HTTP/1.1 400")
+    assert laptop.tls(None, uid=0) == b"HTTP/1.1"
     assert (laptop.say(5432, b"."), laptop.say(3306, b"")) == ("shop .", "ConnectionRefusedError")
 
     plain, named, session = laptop.connect(3000), laptop.connect(3000), laptop.connect(3001)
@@ -155,6 +174,7 @@ def test_localhost_follows_the_focus(new_laptop):
     fix.app("down")
     wait_until(lambda: laptop.say(5432, b".") == "shop .", lambda: "the exposed port to return")
     assert (laptop.get(), laptop.get("acme.shop.localhost"), laptop.get("fix.shop.localhost")) == ("shop", "shop", 404)
+    assert laptop.tls("fix.shop.localhost") == UNRECOGNIZED_NAME
     assert "fix.shop is not running" in fix.app("focus", status=1).stderr
 
 

@@ -120,11 +120,11 @@ def test_ctrl_c_stops_in_reverse_and_output_is_labelled_and_coloured(folder):
     ours, terminal = pty.openpty()
     up = shop.start("up", stdout=terminal, env={"TERM": "xterm"})
     os.close(terminal)
-    text, last = b"", b"\x1b[1mhttp://colour.localhost:5173\x1b[0m\r\n\r\n"
+    text, last = b"", b"\x1b[1mhttp://localhost:5173\x1b[0m\r\n\r\n"
     while last not in text:
         assert select.select([ours], [], [], DEADLINE)[0], text
         text += os.read(ours, 65536)
-    assert re.search(rb"colour is up:\S+\r\n  \S+web +\S+  " + re.escape(last), text)
+    assert re.search(rb"colour is up:\S+\r\n  \S+web .*//colour.localhost:5173.*\n.*web.*" + re.escape(last), text)
     assert "\x1b[32mready\x1b[0m" in shop.app("ps", env={"FORCE_COLOR": "1"}).stdout
     up.send_signal(signal.SIGINT)
     assert up.wait() == 0, up

@@ -30,7 +30,7 @@ ALWAYS_PRESENT = {
         path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir
         sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
         setresuid setsid splice stat stat_result statvfs strerror symlink sync sysconf truncate umask uname unlink
-        urandom waitid waitpid waitstatus_to_exitcode write writev
+        urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """
@@ -40,7 +40,7 @@ ALWAYS_PRESENT = {
     "signal": """
         SIGALRM SIGCHLD SIGCONT SIGHUP SIGINT SIGKILL SIGPIPE SIGQUIT SIGSYS SIGTERM SIGTRAP SIGTSTP SIGURG SIGUSR1
         SIGUSR2 SIGWINCH SIGXFSZ SIG_BLOCK SIG_DFL SIG_IGN SIG_SETMASK SIG_UNBLOCK Signals alarm default_int_handler
-        getsignal pthread_sigmask raise_signal set_wakeup_fd signal strsignal valid_signals
+        getsignal pthread_sigmask raise_signal set_wakeup_fd signal strsignal valid_signals SIGTTIN
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE IPPROTO_IP
@@ -54,7 +54,7 @@ ALWAYS_PRESENT = {
         getaddrinfo gethostname has_dualstack_ipv6 htons if_indextoname if_nametoindex inet_aton inet_ntoa inet_ntop
         CMSG_LEN SCM_CREDENTIALS inet_pton recv_fds send_fds sethostname socket socketpair
     """,
-    "termios": "FIONREAD TCSAFLUSH error tcgetattr tcsetattr tcsetwinsize",
+    "termios": "FIONREAD ICANON TCSAFLUSH error tcgetattr tcsetattr tcsetwinsize",
     "time": """
         CLOCK_BOOTTIME CLOCK_MONOTONIC clock_gettime clock_gettime_ns monotonic monotonic_ns process_time sleep
         strftime thread_time time

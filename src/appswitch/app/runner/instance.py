@@ -18,14 +18,15 @@ from appswitch.app.process_tree import ProcessTree
 from appswitch.app.readiness import ObservedProgram
 from appswitch.app.runner.rules import CpuActivity
 from appswitch.app.runner.screen import COLUMNS, ROWS, Screen
+from appswitch.app.runner.typed_input import MAX_PROMPT, is_prompt
 from appswitch.app.status import InstanceStatus
 from appswitch.linux import program_processes
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Timer
 from appswitch.model.link_names import link_url
 
-#: Seconds until an unfinished line, such as a prompt, is reported.
-_FLUSH_DELAY = 1.0
+#: Seconds until an unfinished line, such as a prompt, is reported, and the same for a process that is being typed to.
+_FLUSH_DELAY, _PROMPT_DELAY = 1.0, 0.1
 #: Limits the reads after an exit, because a leftover process may keep writing.
 _MAX_FINAL_READS = 256
 
@@ -35,6 +36,7 @@ class PartProcess:
 
     `exit_code` is set when the process exits, and is negative for a signal. Output goes to a pseudo-terminal, because
     programs buffer it otherwise. With `open_stdin`, stdin stays open: file watchers such as esbuild's exit at EOF.
+    It is a pipe, so that programs neither ask questions that nobody may see, nor change the user's terminal.
     """
 
     def __init__(
@@ -68,9 +70,31 @@ class PartProcess:
         self.exit_code: int | None = None
         #: The program's number in the switch, once it is known.
         self.program: int | None = None
+        #: The output since the last newline, and the time of the last output.
+        self.unfinished, self.wrote_at = b"", 0.0
+        self._has_had_input = False
         os.set_blocking(self._output_fd, False)
         loop.watch(self._output_fd, select.EPOLLIN, lambda _: self._read())
         loop.watch(self._pidfd, select.EPOLLIN, self._on_pidfd)
+
+    @property
+    def takes_input(self) -> bool:
+        return self._popen.stdin is not None and not self._popen.stdin.closed
+
+    def write_input(self, data: bytes) -> bool:
+        """Write a line to stdin without blocking. Return False if the process has closed it, or lets it fill up."""
+        assert self._popen.stdin is not None
+        self._has_had_input = True
+        try:
+            os.set_blocking(fd := self._popen.stdin.fileno(), False)
+            return os.write(fd, data) == len(data)
+        except OSError:
+            return False
+
+    def leave_prompt(self) -> None:
+        """Close stdin if the process may be at a breakpoint, where it would not finish a graceful stop."""
+        if self._popen.stdin is not None and (self._has_had_input or is_prompt(self.unfinished)):
+            self._popen.stdin.close()
 
     def close(self) -> None:
         """Reap the process. Call this once its descendants are gone, so that their session ID is not reused earlier."""
@@ -100,11 +124,14 @@ class PartProcess:
             data = b""
         if not data:
             self._loop.forget(self._output_fd)
+        self.unfinished = (self.unfinished + data)[-MAX_PROMPT:].rpartition(b"\n")[2]
+        self.wrote_at = time.monotonic()
         lines = self.screen.feed(data)
         if lines or self.screen.is_animating or not self.screen.has_unreported_text:
             self._flush_timer.cancel()
         if self.screen.has_unreported_text and not self._flush_timer.pending:
-            self._flush_timer.start(_FLUSH_DELAY)
+            is_awaited = self._has_had_input and is_prompt(self.unfinished)
+            self._flush_timer.start(_PROMPT_DELAY if is_awaited else _FLUSH_DELAY)
         if lines:
             self._on_lines(lines)
         return bool(data)

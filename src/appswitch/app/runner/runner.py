@@ -24,6 +24,7 @@ from appswitch.app.runner import notices, rules
 from appswitch.app.runner.instance import PartInstance, PartProcess
 from appswitch.app.runner.markers import Markers
 from appswitch.app.runner.stopper import Stopper, StopRequest
+from appswitch.app.runner.typed_input import InputCandidate
 from appswitch.app.status import InstanceStatus
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
@@ -58,6 +59,7 @@ class Runner:
         self._changed_at = self._observe_at = 0.0
         self._waits_for_switch = self._is_switch_down = False
         self._warned: set[object] = set()
+        self._input_receiver: PartInstance | None = None
         #: True if `reconcile` must be called now, regardless of its deadline.
         self.is_dirty = False
         notices.watch(loop, run_dir, plan.digest, self._on_notice)
@@ -99,6 +101,23 @@ class Runner:
                 self._stop(instance, timeout)
         self.stopper.limit_timeouts(timeout)
         self._mark_dirty()
+
+    def pass_input(self, keys: Collection[str] | None, data: bytes) -> None:
+        """Give a typed line to one process of the parts in `keys`, or of all parts if it is None."""
+        ranks = {
+            instance: InputCandidate(instance.part.key, child.unfinished, child.wrote_at).rank
+            for instance in self._all_instances()
+            if (child := instance.child) and child.takes_input and (keys is None or instance.part.key in keys)
+        }
+        if not ranks:
+            return
+        instance = max(ranks, key=ranks.__getitem__)
+        assert instance.child is not None
+        if not instance.child.write_input(data):
+            self._report(instance.part.key, instance.name, "warning: it does not read its input, so a line was dropped")
+        elif data.strip() and len(ranks) > 1 and instance is not self._input_receiver:
+            self._input_receiver = instance
+            self._report(instance.part.key, instance.name, "gets what you type")
 
     def finish(self) -> None:
         """Stop the markers and wait for them. Call this after all parts have stopped."""
@@ -351,6 +370,7 @@ class Runner:
             part = instance.part
             request = StopRequest(part.key, instance.name, part.needs, timeout, part.stop_signal)
             self.stopper.stops[instance.child] = request
+            instance.child.leave_prompt()
         if instance.state != status.FAILED:
             instance.child, instance.state, instance.detail = None, status.STOPPED, ""
 

@@ -6,6 +6,7 @@ The application stops when no command *holds* it any more. Requests are messages
     keep     keeps the application up even when no command holds it
     release  ends the command's hold; so does closing the connection
     down     {keys, timeout}; if keys is null, all parts stop and the runner exits
+    input    {text}; a typed line, one character for each byte, for one of the parts that the command follows
     watch    {follow}; only subscribes to events
 Each command gets `lines` events, and a `status` event after every request and change.
 """
@@ -126,6 +127,8 @@ class _Server:
                     self._is_started = client.holds = True
                     runner.distributed = bool(message.get("distributed"))
                     runner.apply(plan, start, restart, env)
+            case {"op": "input", "text": text}:
+                runner.pass_input(client.follows, text.encode("latin-1"))
             case {"op": "hold"}:
                 client.holds = True
             case {"op": "keep"}:
@@ -170,6 +173,7 @@ class _Server:
             "kept": self._is_kept,
             "ending": self._is_ending or (self._is_started and not (runner.is_active or runner.is_dirty)),
             "ended": ended,
+            "input": True,
             "survivors": runner.stopper.survivors[:],
         }
         for client in self._clients:

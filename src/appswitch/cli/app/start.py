@@ -14,12 +14,13 @@ from contextlib import closing
 
 from appswitch.app import diagnosis, readiness, status
 from appswitch.app.command import become, run_command
+from appswitch.app.keyboard import Keyboard
 from appswitch.app.logs import LogLine
 from appswitch.app.plan import APP_VARIABLE
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.cli.app import copy as app_copy
-from appswitch.cli.app import host_ports, stop
+from appswitch.cli.app import host_ports, plain_links, stop
 from appswitch.cli.app.output import Printer
 from appswitch.cli.app.request import INTERRUPTS, REPEAT_DELAY, StartRequest, handling_signals, runner_died_error
 from appswitch.cli.main import print_status, print_stderr, warn
@@ -135,6 +136,11 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
         has_problems = request.report_problems(timeout)
         for link in status.links(session.rows):
             print_status(link)
+        plain = plain_links.find(request, status.links(session.rows))
+        if plain.links:  # not on standard output, where scripts expect only links that always lead to this copy
+            print_stderr(f"{request.plan.name} has the focus, so it is also at {', '.join(plain.links)}")
+        if plain.warning:
+            warn(plain.warning)
         if has_problems and not session.is_closed:
             return print_stderr(f"{request.plan.name} stays up: see `appswitch app ps`, `logs` and `down`", 1)
     return int(has_problems)
@@ -147,7 +153,7 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
     pending_links = "".join(f"{link}\n" for link in dict.fromkeys(links))
     interrupt_times: list[float] = []
     listed: dict[str, str] = {}
-    printed_at, own_keys = 0.0, set(request.keys)
+    printed_at, own_keys, has_warned = 0.0, set(request.keys), False
     keys = None if all_parts else request.keys
 
     def on_lines(_: str, lines: list[LogLine]) -> None:
@@ -164,6 +170,12 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         if len(interrupt_times) == 1 and os.isatty(2):
             request.errors.write("\nappswitch: stopping; press Ctrl-C again to kill\n")
 
+    def on_typed(line: bytes) -> None:
+        if session.takes_input:
+            session.send("input", text=line.decode("latin-1"))
+        elif line.strip():
+            warn(f"an older version started {plan.name}, so it gets no input: run `appswitch app down`, then `up`")
+
     def has_stopped() -> bool:
         """Return whether our parts have stopped after Ctrl-C, while the runner continues with other parts."""
         is_stopping = session.is_ending or any(row.state == status.STOPPING for row in session.rows)
@@ -176,7 +188,11 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
         links = status.links(row for row in session.rows if row.key in own_keys)
         return links if links.keys() - listed.keys() else {}
 
-    with closing(request.open(on_lines, follow=keys)) as session, handling_signals(on_interrupt, INTERRUPTS):
+    with (
+        closing(request.open(on_lines, follow=keys)) as session,
+        closing(Keyboard(on_typed)) as session.keyboard,
+        handling_signals(on_interrupt, INTERRUPTS),
+    ):
         on_lines("", [])  # prints the links, even if no part has written anything yet
         while not session.wait(has_stopped, 0):  # until the runner has answered Ctrl-C, or has exited
             session.wait(lambda: has_stopped() or bool(new_links()))
@@ -186,7 +202,11 @@ def _start_attached(request: StartRequest, *, all_parts: bool) -> int:
             if ready_links := new_links():
                 listed |= ready_links
                 is_ok = all(row.is_ok for row in session.rows if row.key in own_keys)
-                printer.print_links(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_links)
+                plain = plain_links.find(request, ready_links)
+                if plain.warning and not has_warned:
+                    has_warned = True
+                    warn(plain.warning)
+                printer.print_links(f"{plan.name} is {'up' if is_ok else 'partly up'}:", ready_links | plain.links)
     if session.warning:
         warn(session.warning)
     if session.is_closed and not session.has_ended:  # the runner was killed

@@ -1,0 +1,55 @@
+"""Reads the lines that the user types while `appswitch app up` runs in the foreground of a terminal.
+
+The terminal's mode is never changed, so it echoes and edits lines, and turns Ctrl-C and Ctrl-Z into signals.
+"""
+
+from __future__ import annotations
+
+import os
+import signal
+import termios
+from collections.abc import Callable
+from contextlib import suppress
+
+#: Seconds between checks of whether the terminal is ours again. No signal tells a running job of `fg`.
+POLL_INTERVAL = 0.25
+_MAX_LINE, _LOCAL_MODES = 4096, 3
+
+
+class Keyboard:
+    """Calls `on_line` with each typed line. It reads nothing unless stdin is the controlling terminal."""
+
+    def __init__(self, on_line: Callable[[bytes], None]) -> None:
+        self._on_line = on_line
+        self.fd: int | None = None
+        with suppress(OSError):
+            os.tcgetpgrp(0)
+            self.fd = os.open("/dev/tty", os.O_RDONLY | os.O_NONBLOCK)  # stdin's own flags are shared with the shell
+
+    @property
+    def is_ours(self) -> bool:
+        """Whether this job is in the foreground, and no program such as a pager is reading single keys."""
+        try:
+            has_lines = termios.tcgetattr(0)[_LOCAL_MODES] & termios.ICANON
+            return self.fd is not None and bool(has_lines) and os.tcgetpgrp(0) == os.getpgrp()
+        except (OSError, termios.error):  # the terminal is gone
+            return False
+
+    def read(self) -> None:
+        """Pass on a line, if there is one. Ctrl-D is ignored, because file watchers exit at the end of their input."""
+        if self.fd is None or not self.is_ours:
+            return
+        mask = signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGTTIN])  # the job may just have left the foreground
+        try:
+            line = os.read(self.fd, _MAX_LINE)
+        except OSError:
+            return
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, mask)
+        if line:
+            self._on_line(line)
+
+    def close(self) -> None:
+        if self.fd is not None:
+            os.close(self.fd)
+            self.fd = None

@@ -1,0 +1,55 @@
+"""What `appswitch app up` says about plain `localhost`, which leads to the *focused* one of an application's copies."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection, Iterable, Mapping
+from typing import NamedTuple
+from urllib.parse import urlsplit
+
+from appswitch.app import logs, readiness
+from appswitch.app.file.document import format_names
+from appswitch.app.plan import URL_VARIABLE
+from appswitch.cli.app import copy as app_copy
+from appswitch.cli.app.request import StartRequest
+from appswitch.control.errors import SwitchError
+from appswitch.model.link_names import with_host
+
+_PLAIN_URL = re.compile(r"\bhttps?://(?:localhost|127\.0\.0\.1|\[::1\]):([0-9]{1,5})\b", re.IGNORECASE)
+
+
+class PlainLinks(NamedTuple):
+    links: dict[str, str]  # those that lead to the copy, with the names of their parts
+    warning: str | None  # about variables with those that do not
+
+
+def find(request: StartRequest, links: Mapping[str, str]) -> PlainLinks:
+    """Ask the switch which ports of the copy's `links` have the focus. `links` maps links to the names of parts."""
+    plan = request.plan
+    try:
+        programs = readiness.observe(request.state.run_dir, plan.digest).own_programs(plan.digest) if links else []
+    except SwitchError:
+        programs = []
+    if all(program.localhost is None for program in programs):  # an older switch has no focus
+        return PlainLinks({}, None)
+    focused = {port for program in programs for port in program.localhost or ()}
+    ports = {link: urlsplit(link).port or 80 for link in links}
+    plain: dict[str, str] = {}
+    for link, name in links.items():
+        if ports[link] in focused:
+            plain.setdefault(with_host(link, "localhost"), name)
+    shell = app_copy.environment()
+    variables = (item for key in request.keys for item in (shell | plan.parts[key].env).items())
+    return PlainLinks(plain, _warning(variables, set(ports.values()) - focused))
+
+
+def _warning(variables: Iterable[tuple[str, str]], unfocused: Collection[int]) -> str | None:
+    """Return a warning if variables have URLs of plain localhost at the `unfocused` ports. It quotes no value."""
+    found = [(name, port) for name, value in variables for port in _PLAIN_URL.findall(value) if int(port) in unfocused]
+    if not found:
+        return None
+    places, names = format_names(f"localhost:{port}" for _, port in found), format_names(name for name, _ in found)
+    return (
+        f"{places} in {logs.clean(names)} leads a browser to another copy, which has the focus: run "
+        f"`appswitch app focus`, or write ${{{URL_VARIABLE}}} instead"
+    )
