@@ -26,7 +26,7 @@ def main(values: Values) -> int:
     if on_terminal and not values.flag("--output"):
         from appswitch.cli import top_screen  # imported late, because a snapshot does not need Rich
 
-        top_screen.run(traffic, fetch, top_screen.Screen(order, seconds))
+        top_screen.run(traffic, fetch, top_screen.TopScreen(order, seconds))
         return 0
     for warning in traffic["warnings"]:
         warn(warning)

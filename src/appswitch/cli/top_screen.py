@@ -37,7 +37,7 @@ _QUIT_KEYS = ("q", "Q", "\x04")  # the last is Ctrl-D
 
 
 @dataclass(slots=True)
-class Screen:
+class TopScreen:
     """The state of the view: the sort column, the period in seconds, the sort direction and the scroll position."""
 
     order: str
@@ -95,7 +95,7 @@ def _line(text: str, style: str) -> Text:
     return Text(one_line(text), style, no_wrap=True, overflow="ellipsis")
 
 
-def run(traffic: Row, fetch: Callable[[], Row], screen: Screen) -> None:
+def run(traffic: Row, fetch: Callable[[], Row], screen: TopScreen) -> None:
     """Show `traffic`, and refresh it from `fetch` every second until the user quits."""
     console = Console()
     next_refresh = time.monotonic() + _REFRESH_INTERVAL

@@ -9,7 +9,7 @@ import termios
 import pytest
 from rich.console import Console
 
-from appswitch.cli.top_screen import Screen
+from appswitch.cli.top_screen import TopScreen
 from support.modes import MYSELF
 from support.program import wait_until
 from system.api.shop import Shop
@@ -65,7 +65,7 @@ def test_it_redraws_and_leaves_the_terminal_as_it_was(shop: Shop, code: int) -> 
 def test_the_screen_scrolls_and_keeps_text_as_text() -> None:
     idle = dict.fromkeys(("connects", "refusals", "refusals_per_s", "open", "setup_median_us", "setup_p99_us"), 0)
     rows = [idle | {"name": f"[b]{n}\x1b", "host": "h" * 70, "connects_per_s": n} for n in range(50)]
-    screen, console = Screen("connects", 10), Console(width=80, color_system=None)
+    screen, console = TopScreen("connects", 10), Console(width=80, color_system=None)
 
     def names(*keys: str) -> list[int]:
         for key in keys:

@@ -6,7 +6,7 @@ from rich.console import Console
 
 from appswitch.cli.output import health
 from appswitch.cli.services import COLUMNS
-from appswitch.cli.top_screen import Screen
+from appswitch.cli.top_screen import TopScreen
 from appswitch.model.flow import NO_LISTENER
 from support import modes
 from support.program import wait_until
@@ -34,7 +34,7 @@ def test_inspect_top_and_services_show_a_draining_instance(appswitch_command, pr
         assert flows(switch, 2, "port rule") == [(80, "all instances are draining"), (81, NO_LISTENER)]
         console = Console(width=80, color_system=None)
         with console.capture() as capture:
-            console.print(Screen("connects", 10).draw(request(switch, "traffic"), 10))
+            console.print(TopScreen("connects", 10).draw(request(switch, "traffic"), 10))
         assert any("email" in line and "draining" in line for line in capture.get().splitlines())
         email = switch.services("email")[0] | {"tags": ["team=checkout", "tier=api"]}
 
