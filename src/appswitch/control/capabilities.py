@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.model.capabilities import ADDED_IN_0_2, HOST_PORTS, KERNEL_BIND
+from appswitch.model.capabilities import ADDED_IN_0_2, ALLOW_LISTS, HOST_PORTS, KERNEL_BIND
 from appswitch.model.capabilities import CURRENT as CURRENT
 
 
@@ -34,6 +34,8 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options["at"], "--at", "gateways"),
         (options.get("open"), "--open", "apps"),
         (options.get("host_port"), "--host-port", HOST_PORTS),
+        (options.get("egress_allow"), "--egress-allow", ALLOW_LISTS),
+        (options.get("egress_audit"), "--egress-audit", ALLOW_LISTS),
         (options.get("link"), "--link", "apps"),
         (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
         (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),

@@ -9,8 +9,10 @@ OWNERS, RESERVATIONS, HOST_PORTS = "owners", "reservations", "host-ports"
 FLEETS = "fleets"
 #: The kernel generator traps bind(), and has other BPF maps than in 0.3.0.
 KERNEL_BIND = "kernel-bind"
+#: `--egress-allow` and `--egress-audit`, and `domain` in policies.
+ALLOW_LISTS, DOMAINS = "allow-lists", "domains"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
-CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, "focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS)
+CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, "focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -65,6 +65,20 @@ class Repeated(Field[tuple[str, ...]]):
         return tuple(given)
 
 
+class Flag(Field[bool]):
+    """An option without a value. Labels and files write it as true or false."""
+
+    default = False
+
+    def __init__(self, help: str) -> None:
+        super().__init__("", help)
+
+    def parse(self, given: object) -> bool:
+        if (word := str(given).strip().lower()) not in ("true", "false"):
+            raise ValueError(f"takes true or false, not {str(given)[:80]!r}")
+        return word == "true"
+
+
 class OneOf(Field[str]):
     """An option that takes one of a fixed set of values. The first is the default."""
 
@@ -150,6 +164,10 @@ class ProgramSpec:
         "connections to addresses outside AppSwitch: allow, gateway or deny (default: as `up --egress`)",
         ("allow", "gateway", "deny"),
     )
+    egress_allow = Repeated(
+        "DEST[:PORTS]", "allow only these outside destinations: a name, *.name, an address, a range, or @FILE"
+    )
+    egress_audit = Flag("allow every outside destination, and record those that --egress-allow would deny")
     host_port = Repeated("PORT|all", "let it connect to this TCP port of the machine's own localhost, or to all")
     generator = OneOf(
         "KIND",

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from appswitch.model.program_spec import FIELDS, Field, ProgramSpec, Repeated
+from appswitch.model.program_spec import FIELDS, Field, Flag, ProgramSpec, Repeated
 from appswitch.text.command_line import Option, UsageError, Values
 
 _MAX_COMMAND_LENGTH = 4096
@@ -20,8 +20,14 @@ OPTIONS = tuple(map(_option, FIELDS))
 
 
 def spec_of(values: Values) -> ProgramSpec:
-    given = {field: (values.all if isinstance(field, Repeated) else values.one)(field.flag) for field in FIELDS}
+    given = {field: _given(field, values) for field in FIELDS}
     return ProgramSpec({**given, ProgramSpec.hostname: _hostname(values)})
+
+
+def _given(field: Field[Any], values: Values) -> object:
+    if isinstance(field, Flag):
+        return values.flag(field.flag) or None
+    return values.all(field.flag) if isinstance(field, Repeated) else values.one(field.flag)
 
 
 def health_command(spec: ProgramSpec) -> str | None:

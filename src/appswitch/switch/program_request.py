@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from appswitch.model import exposure, health, host_ports, links, opening, publication
+from appswitch.model import allow_list, exposure, health, host_ports, links, opening, publication
 from appswitch.model.identity import MAX_TAG_COUNT, Refusal, Tags, check_address, check_name, check_tags
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.model.publication import GatewayPort
@@ -89,9 +89,23 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         at=at,
         open=opening.check(map(opening.parse, spec.open)),
         link=links.parse(spec.link),
+        egress_allow=_allow_list(spec),
+        egress_audit=spec.egress_audit,
         host_port=_host_ports(spec.host_port),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
     )
+
+
+def _allow_list(spec: ProgramSpec) -> str:
+    if not spec.egress_allow and not spec.egress_audit:
+        return ""
+    if spec.egress == DENY:
+        option = "--egress-allow" if spec.egress_allow else "--egress-audit"
+        raise Refusal(f"{option} has no effect with --egress deny, which denies everything outside: leave one out")
+    try:
+        return allow_list.normalize(spec.egress_allow)
+    except ValueError as error:
+        raise Refusal(f"--egress-allow {error}") from None
 
 
 def _host_ports(texts: Sequence[str]) -> host_ports.HostPorts:
@@ -122,6 +136,8 @@ def _check_kernel(options: ProgramOptions) -> None:
     """Raise Refusal for an option that `--generator kernel` (BPF decides, not a worker) cannot guarantee."""
     for used, option, reason in (
         (options.egress == DENY, "--egress deny", "the program keeps the host's network (a policy can restrict it)"),
+        (options.egress_audit, "--egress-audit", "the program keeps the host's network"),
+        (options.egress_allow, "--egress-allow", "the program keeps the host's network"),
         (options.host_port, "--host-port", "its hooks cannot tell the machine's ports from other programs'"),
         (options.wait_for, "--wait-for", "the kernel cannot hold a connect() back"),
         (options.transport == UNIX, "--transport unix", "its connections are always TCP"),

@@ -47,7 +47,8 @@ class ProgramOptions:
     Connects to the services in `wait_for` wait for up to `wait_timeout` seconds each. `expose` has the ports of this
     host that lead to the program, `open` those shared by HTTP Host name, and `publish` those of the gateways in `at`.
     `link` maps aliases to names. `generator` is how its calls are intercepted, never `auto`. `host_port` has the ports
-    of the machine's localhost that it may connect to.
+    of the machine's localhost that it may connect to. `egress_allow` is its allow list as `allow_list.normalize`
+    returns it, or "" if it has none. With `egress_audit` it always has one, which only records.
     """
 
     transport: str = ProgramSpec.transport.default
@@ -64,6 +65,8 @@ class ProgramOptions:
     link: dict[str, str] = field(default_factory=dict)
     generator: str = SECCOMP
     host_port: HostPorts = ()
+    egress_allow: str = ""
+    egress_audit: bool = False
 
     def linked(self, name: str) -> str:
         """Return the name that an alias stands for in this program, or the name itself."""
@@ -89,7 +92,8 @@ class ProgramOptions:
         }
         if self.generator == SECCOMP:
             del message["generator"]
-        return {key: value for key, value in message.items() if value or key not in ("open", "link", "host_port")}
+        optional = "open", "link", "host_port", "egress_allow", "egress_audit"
+        return {key: value for key, value in message.items() if value or key not in optional}
 
     @classmethod
     def from_message(cls, message: dict[str, Any]) -> ProgramOptions:

@@ -1,0 +1,67 @@
+"""Normalizes outside DNS names, and the patterns that allow lists and policies select them with.
+
+A *pattern* is a name, or `*.NAME`, which matches every name below NAME at any depth, but not NAME itself. Normalized
+names are lower-case ASCII (A-labels) without a trailing dot.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+WILDCARD = "*."
+MAX_NAME_LENGTH = 253
+#: Underscores are not valid in host names, but occur in SRV records and in some providers' names.
+_NAME = re.compile(r"(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
+
+
+def normalize(text: str) -> str:
+    """Return a pattern in normalized form. Raises ValueError with the reason and a remedy."""
+    prefix = WILDCARD if text.startswith((WILDCARD, "*\u3002")) else ""
+    name = text[len(prefix) :]
+    if "*" in name or "?" in name:
+        raise ValueError("a wildcard is * as the whole first label, as in *.example.com")
+    name = (name.lower() if name.isascii() else _to_ascii(name)).removesuffix(".")
+    if name.startswith(".") and not prefix and _NAME.fullmatch(name[1:]):
+        raise ValueError(f"write *{name} for the names below it, and {name[1:]} for the name itself")
+    if len(name) > MAX_NAME_LENGTH:
+        raise ValueError(f"a name has at most {MAX_NAME_LENGTH} characters")
+    if not _NAME.fullmatch(name):
+        raise ValueError("a name has labels of 1 to 63 letters, digits, - and _, with dots between them")
+    if name.rpartition(".")[2].isdecimal():
+        raise ValueError("it is neither a name nor an address: write example.com, 192.0.2.1 or 192.0.2.0/24")
+    return prefix + name
+
+
+def _to_ascii(name: str) -> str:
+    """Encode an international name as browsers and curl do. The standard library's codec would turn ß into ss."""
+    import idna
+
+    try:
+        labels = idna.uts46_remap(name[: 4 * MAX_NAME_LENGTH], std3_rules=False).split(".")
+        return ".".join(label if label.isascii() else idna.alabel(label).decode() for label in labels)
+    except ValueError:
+        character = next(character for character in name if not character.isascii())
+        raise ValueError(
+            f"it is not a valid international name (it has U+{ord(character):04X}): retype it, or write its xn-- form"
+        ) from None
+
+
+def is_name(text: str) -> bool:
+    """Return whether the text is a normalized name, and so is safe to print into a list or a policy."""
+    return len(text) <= MAX_NAME_LENGTH and bool(_NAME.fullmatch(text)) and not text.rpartition(".")[2].isdecimal()
+
+
+def wildcards(name: str) -> Iterator[str]:
+    """Yield the wildcard patterns that match a normalized name, the longest first."""
+    dot = name.find(".", 1)
+    while dot >= 0:
+        yield "*" + name[dot:]
+        dot = name.find(".", dot + 1)
+
+
+def matches(pattern: str, name: str) -> bool:
+    """Return whether a normalized pattern matches a normalized name."""
+    if pattern.startswith(WILDCARD):
+        return len(name) >= len(pattern) and name.endswith(pattern[1:])
+    return name == pattern
