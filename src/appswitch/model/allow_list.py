@@ -37,6 +37,10 @@ class AllowEntry(NamedTuple):
     target: str
     ports: PortSpans = ()
 
+    @property
+    def is_network(self) -> bool:
+        return _is_network(self.target)
+
     def __str__(self) -> str:
         if not self.ports:
             return self.target

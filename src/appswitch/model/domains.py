@@ -9,10 +9,25 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
+from appswitch.model.address import MAPPED, is_any, is_link_local, is_link_local6, is_loopback, is_multicast, pack
+
 WILDCARD = "*."
 MAX_NAME_LENGTH = 253
 #: Underscores are not valid in host names, but occur in SRV records and in some providers' names.
 _NAME = re.compile(r"(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
+#: The first address and the prefix length of each private range: RFC 1918, RFC 6598, unique local, and site-local.
+_PRIVATE = [
+    (int.from_bytes(pack(first)), length + 96 * ("." in first))
+    for first, length in (
+        ("10.0.0.0", 8),
+        ("172.16.0.0", 12),
+        ("192.168.0.0", 16),
+        ("100.64.0.0", 10),
+        ("fc00::", 7),
+        ("fec0::", 10),
+    )
+]
+_NAT64 = pack("64:ff9b::")[:12]
 
 
 def normalize(text: str) -> str:
@@ -65,3 +80,16 @@ def matches(pattern: str, name: str) -> bool:
     if pattern.startswith(WILDCARD):
         return len(name) >= len(pattern) and name.endswith(pattern[1:])
     return name == pattern
+
+
+def may_stand_for(address: bytes, *, exact: bool) -> bool:
+    """Return whether allowing a name may allow this address of it. `exact` means that no wildcard was needed.
+
+    Whoever runs a name's DNS server chooses its addresses, so they must not lead into this host or its network.
+    """
+    if address.startswith(_NAT64):
+        address = MAPPED + address[12:]
+    if any(test(address) for test in (is_any, is_loopback, is_link_local, is_link_local6, is_multicast)):
+        return False
+    number = int.from_bytes(address)
+    return exact or not any((number ^ first) >> (128 - length) == 0 for first, length in _PRIVATE)

@@ -36,6 +36,8 @@ CUT = "policy-cut"
 _HEAD, _RULES = b"head", b"rules"
 #: Released versions ignore these. "owners" holds [title, virtual range, entries]. The prefix precedes an address.
 _OWNERS, _HELD_PREFIX = b"owners", b"owners-held/"
+#: The title of the last policy that was compiled by a version that knows `domain`.
+_WITH_DOMAINS = b"with-domains"
 
 
 class PolicyTable:
@@ -72,14 +74,11 @@ class PolicyTable:
                 self._owners, self._owners_generation = self._read_owners(txn), generation
         return self._owners
 
-    def lacks_owners(self) -> bool:
-        """Return whether the policy was stored, before an upgrade, by a release that ignores owners."""
+    def is_outdated(self) -> bool:
+        """Return whether the policy was stored, before an upgrade, by a release that ignores owners or domains."""
         with self._storage.begin() as txn:
-            head, owners = txn.get(_HEAD, db=self.database), txn.get(_OWNERS, db=self.database)
-        if head is None:
-            return False
-        _, title, *_ = unpack(head)
-        return owners is None or unpack(owners)[0] != title
+            head, compiled_title = txn.get(_HEAD, db=self.database), txn.get(_WITH_DOMAINS, db=self.database)
+        return head is not None and compiled_title != pack(unpack(head)[1])
 
     def claimant(self, host: str, uid: int) -> Party:
         """Return the party that owners check for a user of a host ("" for this one)."""
@@ -93,6 +92,7 @@ class PolicyTable:
     def put(self, title: str, rules: bytes, default: str, default_line: int, owners: Owners = NO_OWNERS) -> bool:
         """Enforce `rules`, from `compile_rules`. Return False if unchanged. Raises OSError if the disk is full."""
         with self._storage.transaction() as txn:
+            txn.put(_WITH_DOMAINS, pack(title), db=self.database)
             if not self._put_owners(title, owners, txn) and txn.get(_RULES, db=self.database) == rules:
                 _, *head = unpack(txn.get(_HEAD, db=self.database))
                 if head == [title, default, default_line]:
@@ -123,7 +123,11 @@ class PolicyTable:
     def _put_owners(self, title: str, owners: Owners, txn: Any) -> bool:
         """Store the owners of the policy `title`. Return whether the entries changed."""
         before = self._read_entries(txn)
-        txn.put(_OWNERS, pack([title, str(owners.network), owners.entries]), db=self.database)
+        txn.put(
+            _OWNERS,
+            pack([title, str(owners.network), [entry.stored_fields() for entry in owners.entries]]),
+            db=self.database,
+        )
         if before.entries == owners.entries:
             return False
         for vip in self._read_held(txn):

@@ -20,7 +20,6 @@ from appswitch.cli.settings.file import decode
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetStatus, ListMembers, ManagePolicy
-from appswitch.model import capabilities
 from appswitch.model.policy.document import owner_review, reader, review
 from appswitch.model.policy.document.reader import MAX_POLICY_SIZE, MAX_RULES, Invalid, Problem, UnknownKeys
 from appswitch.model.policy.document.suggest import suggest
@@ -189,9 +188,10 @@ def _review(values: Values, source: str, text: str, *, live: bool, stored: bool 
         return result | {"errors": _report_problems(source, [invalid.problem])}
     errors = list(review.failed_tests(document))
     warnings = [*document.warnings, *review.shadowed_rules(document), *owner_review.unowned_selectors(document)]
-    if live and document.owners and capabilities.OWNERS not in ask(values, GetStatus()).get("capabilities", ()):
-        text = "the running switch is too old to enforce owners, and would ignore them: run `appswitch up --upgrade`"
-        errors.append(Problem(document.owners[0].line, 1, text))
+    for feature, line in document.features().items() if live else ():
+        if feature not in ask(values, GetStatus()).get("capabilities", ()):
+            text = f"the running switch is too old to enforce {feature}, and would ignore them"
+            errors.append(Problem(line, 1, f"{text}: run `appswitch up --upgrade`"))
     if live and not errors:
         inventory = Inventory(ask(values, ManagePolicy(action="inventory")))
         result["replaces"], old = _current_policy(values, inventory)
@@ -374,14 +374,17 @@ COMMAND = Command(
     rollback [VERSION]   apply the previous version, or this one, again
     test CLIENT SERVICE:PORT[/udp]   ask about two running programs
 
-FILE may be `-` for standard input. Version 0 is the group rule. `test` takes names, addresses, IDs or outside:ADDRESS.
-A document looks like this (docs/policy.md):
+FILE may be `-` for standard input. Version 0 is the group rule. `test` takes names, addresses, IDs, outside:ADDRESS
+or outside:DOMAIN. A document looks like this (docs/policy.md):
 
     default = "group"           # or "allow", "deny"
     [[rule]]                    # the first that matches decides
     from = { name = "web-*" }   # name, ip, tag, user, host, outside
     to = { tag = "tier=db", port = [5432, "9000-9100"], protocol = "tcp" }
     action = "allow"            # or "deny", "audit"
+    [[rule]]
+    to = { domain = "*.example.com", port = 443 }   # an outside name
+    action = "allow"
     [[owner]]                   # who may claim it (docs/owners.md)
     name = "db*"                # or ip, tag, gateway = true
     by = { host = "db-*", user = "postgres" }

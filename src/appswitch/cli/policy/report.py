@@ -9,11 +9,12 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import suppress
 from ipaddress import IPv4Network
-from itertools import islice
+from itertools import chain, islice
 
 from appswitch.cli.options import UsageError, suggestion
 from appswitch.cli.output import Row
 from appswitch.control.errors import SwitchError
+from appswitch.model import domains
 from appswitch.model.address import is_link_local, pack, unpack
 from appswitch.model.policy.document import owner_review, review, values
 from appswitch.model.policy.document.reader import PolicyDocument
@@ -65,7 +66,7 @@ class Inventory:
 
     def changes(self, old: Policy | None, new: Policy) -> tuple[list[Row], bool]:
         """Return the connections whose verdict differs between two policies, and whether all pairs were compared."""
-        queries = self._possible_connections()
+        queries = chain(self._possible_connections(), self._connections_to_domains(old, new))
         rows = [
             _row(query)
             | {"before": before.outcome, "after": after.outcome, "rule": after.rule, "line": after.line or None}
@@ -83,6 +84,18 @@ class Inventory:
                     yield PolicyQuery(_as_client(client), server, port, protocol)
             if not client.outside and not client.groups_only:
                 yield PolicyQuery(client, _ANY_OUTSIDER, 0, TCP)
+
+    def _connections_to_domains(self, *policies: Policy | None) -> Iterator[PolicyQuery]:
+        """Yield a connection from each client to each domain that a rule names, at the rule's first port."""
+        targets = dict.fromkeys(
+            (outsider(b"", (pattern,)), rule.ports[0][0] if rule.ports else 0, rule.protocol or TCP)
+            for policy in policies
+            if policy is not None and policy.rules.has_domains
+            for rule in policy.rules
+            for pattern in rule.server.domains
+        )
+        for client in self.programs:
+            yield from (PolicyQuery(client, *target) for target in targets if not client.groups_only)
 
     def test(self, policy: Policy | None, client: str, target: str) -> list[Row]:
         """Return the verdict for each pair of programs that the arguments name. Raises UsageError or SwitchError."""
@@ -107,12 +120,16 @@ class Inventory:
         try:
             address = pack(reference.removeprefix(_OUTSIDE_PREFIX).strip("[]"))
         except ValueError:
+            if reference.startswith(_OUTSIDE_PREFIX):
+                return [outsider(b"", (_parse_domain(reference.removeprefix(_OUTSIDE_PREFIX)),))]
             name = reference.lower().removesuffix(".appswitch")
             exact = [party for party in self.programs if name and name in (party.name, party.label)]
             if matches := exact or [party for party in self.programs if name and name in party.names]:
                 return matches
             known = [text for party in self.programs if party.name for text in (party.name, party.label)]
             hint = suggestion(reference, known)
+            if "." in name and not hint:
+                hint = f" (for a domain, write {_OUTSIDE_PREFIX}{reference[:80]})"
             raise SwitchError(f"no program {reference!r} runs now{hint}: use a [[test]] to ask about others") from None
         if reference.startswith(_OUTSIDE_PREFIX):
             return [outsider(address)]
@@ -138,6 +155,16 @@ def _parse_target(text: str) -> tuple[str, int, int]:
     raise UsageError(f"write the service as NAME:PORT or NAME:PORT/udp, not as {text!r}")
 
 
+def _parse_domain(text: str) -> str:
+    try:
+        name = values.domain(text)
+    except ValueError as error:
+        raise UsageError(str(error)) from None
+    if name.startswith(domains.WILDCARD):
+        raise UsageError(f"ask about one name, such as www{name[1:]}, not about a pattern")
+    return name
+
+
 def _as_client(party: Party) -> Party:
     """Return a party as it appears when it connects. A `groups_only` host sends only a client's address and tags."""
     if party.groups_only and party.address:
@@ -156,6 +183,8 @@ def _row(query: PolicyQuery) -> Row:
 
 
 def _label(party: Party) -> str:
+    if party.domains:
+        return f"(outside) {party.domains[0]}"
     if party.outside:
         return f"(outside) {unpack(party.address)}" if party.address else "(outside)"
     if not party.name and party.address and is_link_local(party.address):

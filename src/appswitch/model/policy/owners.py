@@ -41,6 +41,9 @@ class Owner(NamedTuple):
         names, networks, tags, gateway, by, line = fields
         return cls(names, networks, tags, gateway, by and Selector(*by), line)
 
+    def stored_fields(self) -> tuple[object, ...]:
+        return self.names, self.networks, self.tags, self.gateway, self.by and self.by.stored_fields(), self.line
+
     def grants(self, party: Party) -> bool:
         return self.by is not None and self.by.matches(party, unknown=False)
 

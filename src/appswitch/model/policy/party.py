@@ -18,7 +18,8 @@ class Party(NamedTuple):
 
     `address` is the virtual IP, or the real address if the party is `outside` AppSwitch. `user` is the name of `uid` on
     the party's own host. `groups_only` is true if that host's version knows only the group rule. `source` is the
-    address that a remote client presents to its server, if that differs from `address`.
+    address that a remote client presents to its server, if that differs from `address`. `domains` has the DNS names
+    by which a client has looked up an outside server's address.
     """
 
     name: str | None = None
@@ -30,6 +31,7 @@ class Party(NamedTuple):
     outside: bool = False
     groups_only: bool = False
     source: bytes | None = None
+    domains: tuple[str, ...] = ()
 
     @property
     def label(self) -> str:
@@ -56,6 +58,6 @@ class Party(NamedTuple):
         raise ValueError("these are not the attributes of a program")
 
 
-def outsider(address: bytes) -> Party:
+def outsider(address: bytes, domains: tuple[str, ...] = ()) -> Party:
     """Return the party of an outside address: a client of a gateway or published port, or an unknown destination."""
-    return Party(address=address, outside=True)
+    return Party(address=address, outside=True, domains=domains)

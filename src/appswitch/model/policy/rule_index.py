@@ -14,10 +14,13 @@ from typing import NamedTuple
 
 import msgpack
 
+from appswitch.model import domains
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.rules import DENY, Rule, Selector
 
 _WILDCARD = re.compile(r"[*?]")
+#: Six attributes of each side, and the port.
+_BASIC_COLUMNS = 13
 
 
 class _Column(NamedTuple):
@@ -48,13 +51,28 @@ class RuleIndex:
         self._rules, denying, columns = msgpack.unpackb(compiled, use_list=False)
         self._denying = int.from_bytes(denying)
         self._columns = [_Column(*column) for column in columns]
+        #: Whether any rule has a `domain`. Only then is there a column for it, which is the last.
+        self.has_domains = len(columns) > _BASIC_COLUMNS
 
     def candidates(self, client: Party, server: Party, port: int) -> Iterator[Rule]:
         """Yield, in order, a superset of the rules that match. An unknown attribute selects all deny rules."""
-        attributes = (*_encode_party(client), *_encode_party(server), [f"{port:016b}"])
+        attributes = [*_encode_party(client), *_encode_party(server), [f"{port:016b}"]]
+        if self.has_domains:
+            attributes.append([text for name in server.domains for text in _encode_text(name)])
         bits = -1  # all rules
         for column, texts in zip(self._columns, attributes, strict=True):
             bits &= column.select(texts) if texts is not None else column.select(()) | self._denying
+        return self._rules_in(bits)
+
+    def naming(self, name: str) -> Iterator[Rule]:
+        """Yield, in order, the rules with a `domain` that matches the name."""
+        if self.has_domains:
+            column = self._columns[-1]
+            for rule in self._rules_in(column.select(_encode_text(name)) & ~column.select(())):
+                if any(domains.matches(pattern, name) for pattern in rule.server.domains):
+                    yield rule
+
+    def _rules_in(self, bits: int) -> Iterator[Rule]:
         while bits:
             lowest = bits & -bits
             bits ^= lowest
@@ -68,6 +86,10 @@ class RuleIndex:
         return next((rule for rule in rules if rule.matches(client, server, port, protocol)), None)
 
 
+def _pack(rule: Rule) -> bytes:
+    return bytes(msgpack.packb([rule.client.stored_fields(), rule.server.stored_fields(), *rule[2:]]))
+
+
 def _unpack(packed: bytes) -> Rule:
     source, target, *rest = msgpack.unpackb(packed, use_list=False)
     return Rule(Selector(*source), Selector(*target), *rest)
@@ -76,14 +98,16 @@ def _unpack(packed: bytes) -> Rule:
 def compile_rules(rules: Sequence[Rule]) -> bytes:
     """Return the rules and their index, serialized for RuleIndex."""
     tag_counts = Counter(tag for rule in rules for tag in (*rule.client.tags, *rule.server.tags))
-    columns: list[list[list[str]]] = [[] for _ in range(2 * len(_encode_party(Party())) + 1)]
+    columns: list[list[list[str]]] = [[] for _ in range(_BASIC_COLUMNS)]
     for rule in rules:
         ports = [_shared_bits(first, last, 16) for first, last in rule.ports]
         conditions = *_prefixes(rule.client, tag_counts), *_prefixes(rule.server, tag_counts), ports
         for column, prefixes in zip(columns, conditions, strict=True):
             column.append(prefixes)
+    if any(rule.server.domains for rule in rules):
+        columns.append([[_prefix(pattern) for pattern in rule.server.domains] for rule in rules])
     denying = _bitset(number for number, rule in enumerate(rules) if rule.action == DENY)
-    return bytes(msgpack.packb([[msgpack.packb(rule) for rule in rules], denying, list(map(_build_column, columns))]))
+    return bytes(msgpack.packb([list(map(_pack, rules)), denying, list(map(_build_column, columns))]))
 
 
 def _build_column(conditions: list[list[str]]) -> _Column:

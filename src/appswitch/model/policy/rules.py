@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterable
 from fnmatch import fnmatchcase
 from typing import NamedTuple, TypeVar
 
+from appswitch.model import domains
 from appswitch.model.identity import Tags
 from appswitch.model.policy.party import Party
 
@@ -17,6 +18,7 @@ class Selector(NamedTuple):
     """The `from` or `to` of a rule. Every given field must match: all of `tags`, and any one value of the others.
 
     Names, hosts, user names and tag values are patterns with * and ?. `networks` has (first, last) address pairs.
+    `domains` has patterns of `model.domains`, and implies `outside`.
     """
 
     names: tuple[str, ...] = ()
@@ -25,6 +27,7 @@ class Selector(NamedTuple):
     users: tuple[str | int, ...] = ()
     hosts: tuple[str, ...] = ()
     outside: bool | None = None
+    domains: tuple[str, ...] = ()
 
     def matches(self, party: Party, *, unknown: bool) -> bool:
         """Return whether the party is selected. `unknown` is the result for an attribute that is not known."""
@@ -51,7 +54,21 @@ class Selector(NamedTuple):
             )
             and _any_or_empty(self.users, user_matches)
             and _any_or_empty(self.hosts, lambda pattern: text(pattern, party.host and party.host.lower()))
+            and _any_or_empty(self.domains, lambda pattern: _has_domain(party, pattern, denying=unknown))
         )
+
+    def stored_fields(self) -> tuple[object, ...]:
+        """Return the fields to store. Without `domains`, they are those that released versions read."""
+        return self[:] if self.domains else self[:-1]
+
+
+def _has_domain(party: Party, pattern: str, *, denying: bool) -> bool:
+    """Return whether one of the party's names matches. A deny rule covers any address that the name has."""
+    if not any(domains.matches(pattern, name) for name in party.domains):
+        return False
+    address, exact = party.address or b"", not pattern.startswith(domains.WILDCARD)
+    has_address = len(address) == 16  # a side of a test may have none
+    return denying or not has_address or domains.may_stand_for(address, exact=exact)
 
 
 EVERYBODY = Selector()

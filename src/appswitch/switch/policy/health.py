@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from appswitch.model.capabilities import DOMAINS, OWNERS
 from appswitch.switch.policy import exchange, owners
 from appswitch.table.store import Table
 
@@ -14,6 +15,7 @@ _MAX_HOSTS_LISTED = 3
 def summary(table: Table) -> dict[str, Any]:
     """Return the value of the `policy` key of `status`."""
     own_head, active_owners = exchange.head_of(table), table.policy.owners()
+    has_domains = (policy := table.policy.access().policy) is not None and policy.rules.has_domains
     return {
         "id": own_head.current,
         "synced": not (table.own_name() and exchange.is_syncing(table)),
@@ -21,6 +23,7 @@ def summary(table: Table) -> dict[str, Any]:
         "error": own_head.failure and own_head.failure.text,
         "member_errors": {host: head.failure.text for host, head in exchange.heads(table).items() if head.failure},
         "without_owners": owners.outdated_members(table) if active_owners else [],
+        "without_domains": owners.outdated_members(table, DOMAINS) if has_domains else [],
         "gateway_refusal": active_owners.gateway_refusal(table.policy.host()),
     }
 
@@ -38,11 +41,12 @@ def problems(policy: Mapping[str, Any], *, is_gateway: bool = False) -> Iterator
         yield f"host {host} {error}"
     for id_ in policy["overruled"]:
         yield conflict(id_, policy["id"])
-    if hosts := policy.get("without_owners"):
-        yield (
-            f"these members are too old to enforce the policy's owners ({owners.format_hosts(hosts)}): "
-            "run `appswitch up --upgrade` there"
-        )
+    for feature in (OWNERS, DOMAINS):
+        if hosts := policy.get(f"without_{feature}"):
+            yield (
+                f"these members are too old to enforce the policy's {feature} ({owners.format_hosts(hosts)}): "
+                "run `appswitch up --upgrade` there"
+            )
     if is_gateway and (refusal := policy.get("gateway_refusal")):
         yield refused_gateway(refusal)
 

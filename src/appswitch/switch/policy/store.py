@@ -142,12 +142,13 @@ class Store:
                 raise Invalid(*failed)
         except Invalid as invalid:
             raise SwitchError(f"the policy is refused: {invalid}") from None
-        if document.owners and (hosts := owners.outdated_members(self.table)):
-            raise SwitchError(
-                f"the policy has owners, which these members are too old to enforce, or have not yet said that they "
-                f"can: {owners.format_hosts(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, "
-                "then try again"
-            )
+        for feature in document.features():
+            if hosts := owners.outdated_members(self.table, feature):
+                raise SwitchError(
+                    f"the policy has {feature}, which these members are too old to enforce, or have not yet said that "
+                    f"they can: {owners.format_hosts(hosts)}. Run `appswitch up --upgrade` or `appswitch leave` there, "
+                    "then try again"
+                )
         return document
 
     def _catch_up(self) -> History:
@@ -197,7 +198,7 @@ class Store:
             missed = (updated.version(id_) for id_ in updated.packed if is_behind(previous.current, id_))
             if version.cut or any(skipped.cut for skipped in missed):
                 report = cut.cut(self.view, self.table, current)
-        elif self.table.policy.lacks_owners():  # an older release stored it without its `[[owner]]` entries
+        elif self.table.policy.is_outdated():
             self._enforce(updated.version(current), _parse_version(updated, current))
         try:
             # After a failed fsync the file may look right without being on disk.

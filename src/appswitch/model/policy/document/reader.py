@@ -12,7 +12,7 @@ from ipaddress import IPv4Network
 from itertools import islice
 from typing import Any, NamedTuple, TypeVar
 
-from appswitch.model import app_tags
+from appswitch.model import app_tags, capabilities, domains
 from appswitch.model.policy.document import values
 from appswitch.model.policy.document.positions import KeyPath, Positions
 from appswitch.model.policy.groups import GROUP, is_group_typo
@@ -31,12 +31,13 @@ MAX_OWNERS = 1000
 _DEFAULT_NETWORK = IPv4Network(DEFAULT_RANGE)
 _ACTIONS = ALLOW, DENY, AUDIT
 _CLIENT_KEYS = "name", "ip", "tag", "user", "host", "outside"
-_SIDE_KEYS = {"from": _CLIENT_KEYS, "to": (*_CLIENT_KEYS, "port", "protocol")}
+_SIDE_KEYS = {"from": _CLIENT_KEYS, "to": (*_CLIENT_KEYS, "domain", "port", "protocol")}
 _TOP_KEYS = "default", "rule", "test", "owner"
 _ENTRY_KEYS = {"rule": ("name", *_SIDE_KEYS, "action"), "test": ("name", *_SIDE_KEYS, "expect")}
 _OWNER_KEYS, _BY_KEYS = ("name", "ip", "tag", "gateway", "by"), ("host", "user")
 _MAX_UNKNOWN_KEYS = 1000
-_SUGGESTIONS = {"group": 'tag = "group=…"', "address": "ip", "cidr": "ip", "port": "to.port", "protocol": "to.protocol"}
+_SUGGESTIONS = {"group": 'tag = "group=…"', "address": "ip", "cidr": "ip"}
+_SUGGESTIONS |= {"port": "to.port", "protocol": "to.protocol", "domain": "to.domain", "fqdn": "to.domain"}
 #: Addresses for the sides of a test that state none. They are in no network, and differ from each other.
 _NO_ADDRESS = {"from": b"", "to": b"\0"}
 T = TypeVar("T")
@@ -92,6 +93,14 @@ class PolicyDocument(NamedTuple):
         """Return the enforceable policy. `network` is the range from which names get their virtual IPs."""
         owners = Owners(self.owners, title, network)
         return Policy(title, RuleIndex(self.compiled), self.default, self.default_line, owners)
+
+    def features(self) -> dict[str, int]:
+        """Return the capabilities that a host needs to enforce this policy, each with the line of its first use."""
+        lines = {
+            capabilities.OWNERS: [owner.line for owner in self.owners],
+            capabilities.DOMAINS: [rule.line for rule in self.rules if rule.server.domains],
+        }
+        return {feature: uses[0] for feature, uses in lines.items() if uses}
 
 
 def read(text: str, *, allow_unknown_keys: bool = False) -> PolicyDocument:
@@ -190,7 +199,7 @@ class _Reader:
         return [owner for reader in readers if (owner := self._tolerated(reader, "the entry is ignored"))]
 
     def _tolerated(self, read_part: Callable[[], T], effect: str) -> T | None:
-        """Call `read_part`. In a stored policy an error is only a warning: 0.2.0 stored anything under `owner`."""
+        """Call `read_part`. In a stored policy an error is only a warning: releases stored any unknown key."""
         try:
             return read_part()
         except Invalid as invalid:
@@ -233,6 +242,9 @@ class _Reader:
         effect = "the rule denies without it" if action == DENY else "the rule never matches"
         has_unknown_keys = self._check_entry(table, path, effect)
         client, server = (self._selector(table.get(side, {}), (*path, side)) for side in _SIDE_KEYS)
+        if (with_domains := self._tolerated(partial(self._with_domains, server, table, path), effect)) is None:
+            has_unknown_keys = True
+        server = with_domains or server
         ports, protocols = self._ports(table, path)
         name = self._optional_value(table, (*path, "name"), values.text) or ""
         if has_unknown_keys and action != DENY:
@@ -242,15 +254,33 @@ class _Reader:
         protocol = protocols[0] if len(set(protocols)) == 1 else 0  # 0 means any
         return Rule(client, server, ports, protocol, action, self._position(path)[0], name)
 
+    def _with_domains(self, server: Selector, table: TomlTable, path: KeyPath) -> Selector:
+        """Add the `to.domain` of a rule or test to its selector."""
+        path = (*path, "to", "domain")
+        if not (patterns := self._value_list(table.get("to", {}), path, values.domain)):
+            return server
+        if server.outside is False or server.names or server.tags or server.users or server.hosts:
+            raise self._invalid(path, "a domain is outside, and has no name, tag, user or host: give it its own rule")
+        return server._replace(outside=True, domains=patterns)
+
     def _test(self, table: TomlTable, path: KeyPath) -> Expectation:
         action = self._action(table, (*path, "expect"))
         self._check_entry(table, path, "it is ignored")
         client, server = (self._party(table.get(side, {}), (*path, side)) for side in _SIDE_KEYS)
+        server = self._tolerated(partial(self._named_server, table, path), "it is ignored") or server
         ports, protocols = self._ports(table, path)
         if not ports or any(first != last for first, last in ports):
             raise self._invalid((*path, "to", "port"), "a test needs a port, and no range: write to = { port = 80 }")
         single_ports = [port for port, _ in ports]
         return Expectation(client, server, single_ports, protocols or [TCP], action, self._position(path))
+
+    def _named_server(self, table: TomlTable, path: KeyPath) -> Party | None:
+        """Return the server of a test that has a `domain`, or None. A list is an address with several names."""
+        stated = self._with_domains(self._selector(table.get("to", {}), (*path, "to")), table, path)
+        if any(name.startswith(domains.WILDCARD) for name in stated.domains):
+            raise self._invalid((*path, "to", "domain"), 'a test needs a name such as "www.example.com", not a pattern')
+        address = self._party(table.get("to", {}), (*path, "to")).address or b""
+        return outsider(address, stated.domains) if stated.domains else None
 
     def _action(self, table: TomlTable, path: KeyPath) -> str:
         action = self._optional_value(table, path, partial(values.choice, _ACTIONS))
@@ -273,7 +303,7 @@ class _Reader:
             self._optional_value(table, (*path, "outside"), values.flag),
         )
         if selector.outside and (selector.names or selector.tags or selector.users or selector.hosts):
-            raise self._invalid(path, "what is outside has no name, tag, user or host: select it by ip")
+            raise self._invalid(path, "what is outside has no name, tag, user or host: select it by ip or domain")
         for key in (key for key, _ in selector.tags if is_group_typo(key)):
             text = f"the tag's key is {key!r}: did you mean group?"
             self._warnings.append(Problem(*self._position((*path, "tag")), text))

@@ -7,6 +7,7 @@ from itertools import islice, product, takewhile
 from math import prod
 from typing import Any, NamedTuple, TypeVar
 
+from appswitch.model import domains
 from appswitch.model.policy.document.reader import PolicyDocument, Problem
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.owners import NO_OWNERS
@@ -103,6 +104,7 @@ def _example_party(selector: Selector) -> Party:
         next((user for user in selector.users if isinstance(user, int)), NO_UID),
         next((user for user in selector.users if isinstance(user, str)), ""),
         next(iter(selector.hosts), ""),
+        domains=selector.domains[:1],
     )
 
 
@@ -122,6 +124,7 @@ def _selects_all(wide: Selector, narrow: Selector) -> bool:
         and bool(wide.outside) == bool(narrow.outside)
         and _all_within(wide.names, narrow.names, includes)
         and _all_within(wide.networks, narrow.networks, _range_contains)
+        and _all_within(wide.domains, narrow.domains, _includes_domain)
         and _all_within(wide.users, narrow.users, includes)
         and _all_within(wide.hosts, narrow.hosts, includes)
         and all(
@@ -138,6 +141,11 @@ def _all_within(wide: Sequence[T], narrow: Sequence[T], covers: Callable[[T, T],
 
 def _range_contains(wide: tuple[Any, Any], narrow: tuple[Any, Any]) -> bool:
     return bool(wide[0] <= narrow[0] and narrow[1] <= wide[1])
+
+
+def _includes_domain(wide: str, narrow: str) -> bool:
+    """Return whether one pattern covers another. A wildcard covers no name, which also has private addresses."""
+    return wide == narrow or (narrow.startswith(domains.WILDCARD) and domains.matches(wide, narrow))
 
 
 def includes(wide: str | int, narrow: str | int) -> bool:

@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import ipaddress
+import json
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 
-from appswitch.model import app_tags
+from appswitch.model import allow_list, app_tags, domains
 from appswitch.model.address import MAPPED, pack
 from appswitch.model.identity import Refusal, check_name, check_tags
 from appswitch.model.service import TCP, UDP
@@ -61,6 +63,22 @@ def name(value: object) -> str:
             f'{format_value(value)} is not a name or pattern such as "web-*": addresses go under ip, ports under '
             f"port{_LIST_HINT}"
         ) from None
+
+
+def domain(value: object) -> str:
+    written = text(value)
+    try:
+        return domains.normalize(written)
+    except ValueError as error:
+        reason = str(error)
+    with suppress(ValueError):
+        entry = allow_list.from_url(written) or allow_list.parse_entry(written)
+        keys = f'{"ip" if entry.is_network else "domain"} = "{entry.target}"' + ", outside = true" * entry.is_network
+        listed = [first if first == last else f"{first}-{last}" for first, last in entry.ports]
+        reason = f"write {keys}" + (f", port = {json.dumps(listed if listed[1:] else listed[0])}" if listed else "")
+    if written == "*":
+        reason = "for everything outside, write outside = true"
+    raise ValueError(f"{format_value(value)} is not a domain: {reason}{_LIST_HINT * bool(re.search('[ ,]', written))}")
 
 
 def tag(value: object) -> tuple[str, str]:
