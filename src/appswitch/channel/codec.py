@@ -1,7 +1,8 @@
 """Encodes the messages between a switch's processes: one JSON object per SOCK_SEQPACKET packet, with `op` and fields.
 
 A field of type `Fd` is sent as an index into the packet's descriptors. Alternatively, a field named `fds` holds all of
-them and is not in the JSON: released versions send that form.
+them and is not in the JSON: released versions send that form. JSON that is too long for a packet is sent in a memfd,
+as the last descriptor, and the packet has only `@` and that descriptor's index.
 """
 
 from __future__ import annotations
@@ -16,9 +17,14 @@ from types import UnionType
 from typing import Annotated, Any, ClassVar, Union, dataclass_transform, get_args, get_origin, get_type_hints
 
 from appswitch.linux.fd_passing import receive_with_fds, send_with_fds
+from appswitch.linux.libc import closing_fd
 
 #: A file descriptor in a message. The sender keeps its own; the receiver owns a duplicate.
 Fd = Annotated[int, "descriptor"]
+
+#: What `receive_with_fds` reads at once.
+_MAX_PACKET_SIZE = 1 << 16
+_IN_FILE = b"@"
 
 _BY_OP: dict[str, type[Message]] = {}
 
@@ -92,7 +98,18 @@ def decode(data: bytes, fds: list[int]) -> Message:
 
 
 def send(sock: socket.socket, message: Message) -> None:
-    send_with_fds(sock, *encode(message))
+    send_encoded(sock, *encode(message))
+
+
+def send_encoded(sock: socket.socket, data: bytes, fds: list[int], flags: int = 0) -> None:
+    """Send the result of `encode` as one packet, whatever its length. Raises OSError."""
+    if len(data) <= _MAX_PACKET_SIZE:
+        send_with_fds(sock, data, fds, flags)
+        return
+    with open(os.memfd_create("appswitch-message"), "wb") as file:
+        file.write(data)
+        file.flush()
+        send_with_fds(sock, b"%b%d" % (_IN_FILE, len(fds)), [*fds, file.fileno()], flags)
 
 
 def receive(sock: socket.socket, flags: int = 0) -> Message:
@@ -105,7 +122,17 @@ def receive(sock: socket.socket, flags: int = 0) -> Message:
         raise EOFError from error
     if not data:
         raise EOFError
-    return decode(data, fds)
+    return decode(_read_file(data, fds) if data.startswith(_IN_FILE) else data, fds)
+
+
+def _read_file(packet: bytes, fds: list[int]) -> bytes:
+    """Remove the memfd from `fds`, and return its content. Raises MissingDescriptors, and closes all, without it."""
+    if packet != b"%b%d" % (_IN_FILE, len(fds) - 1):
+        for fd in fds:
+            os.close(fd)
+        raise MissingDescriptors(f"only {len(fds)} descriptors arrived")
+    with closing_fd(fds.pop()) as fd:
+        return os.pread(fd, os.fstat(fd).st_size, 0)
 
 
 @cache

@@ -12,6 +12,7 @@ from appswitch.control.listings import inspection, user_name
 from appswitch.control.requests import Inspect
 from appswitch.model import app_tags
 
+_MAX_ENTRIES = 5
 #: The cells that are not simply a row's value under the column's lowercase name.
 _CELLS: Cells = {
     "PART": lambda row: row.get("part"),  # the entry of an application file that the program runs
@@ -38,6 +39,7 @@ def main(values: Values) -> int:
         ("connections", len(result["connections"])),
         ("denials", len(result["denials"])),
     ]
+    summary += dict.fromkeys(line for row in programs for line in _allow_list_lines(row["options"]))
     part = "PART" if any(row.get("part") for row in (*programs, *services)) else ""
     not_up = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6
         (row["port"], row["protocol"], row["host"], row["program"], row["state"], row.get("state_reason"))
@@ -53,6 +55,14 @@ def main(values: Values) -> int:
         _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"]),
     ]
     return report_all(values, result, tables)
+
+
+def _allow_list_lines(options: Row) -> list[tuple[str, str]]:
+    if (entries := options.get("egress_allow")) is None:
+        return []
+    more = f" and {len(entries) - _MAX_ENTRIES:,} more: -o json lists all" if len(entries) > _MAX_ENTRIES else ""
+    title = "allow list (audit)" if options["egress_audit"] else "allow list"
+    return [(title, (" ".join(entries[:_MAX_ENTRIES]) or "none") + more)]
 
 
 def _table(header: str, rows: list[Row]) -> Table:

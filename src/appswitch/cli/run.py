@@ -49,6 +49,8 @@ def main(values: Values) -> int:
         path = confine.find_program(argv[0], os.environ)
         confine.check_nested()
         spec = run_arguments.spec_of(values)
+        if spec.egress_allow:
+            spec.given[ProgramSpec.egress_allow] = [_read_allow_list(spec.egress_allow)]
         ptrace_filter = confine.ptrace_filter_for(str(spec.given.get(ProgramSpec.generator, "auto")))
         if ptrace_filter is not None:
             spec.given[ProgramSpec.generator] = "ptrace"
@@ -84,6 +86,16 @@ def main(values: Values) -> int:
         return print_stderr(str(error), _EXIT_NOT_EXECUTABLE)
     except confine.LaunchError as error:
         return print_stderr(str(error), _EXIT_FAILURE)
+
+
+def _read_allow_list(values: tuple[str, ...]) -> str:
+    """Return the normalized allow list, with the entries of each @FILE. Raises SwitchError if it is invalid."""
+    from appswitch.launch import allow_list_file
+
+    try:
+        return allow_list_file.expand(values)
+    except ValueError as error:
+        raise SwitchError(f"--egress-allow {error}") from None
 
 
 def _find_user(text: str | None) -> UserAccount | None:
@@ -286,6 +298,10 @@ name may share it. With --at it is opened at gateways, and may be UDP: --expose 
 
 --open 5173 serves http://NAME.localhost:5173 on this host's loopback, even if the program listens only on its own.
 All programs may open the same port: the Host header of a connection's first request chooses one.
+
+--egress-allow git.example.com:22,443 --egress-allow '*.example.org' denies all other outside destinations and DNS
+names, for TCP and UDP. *.name covers any depth, but not the name itself. @FILE has up to 20,000 entries, and comments
+after #; `none` is the empty list. To learn a list, use --egress-audit, then `appswitch policy suggest --allow-list`.
 
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.

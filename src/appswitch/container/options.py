@@ -130,6 +130,8 @@ def _build_spec(labels: Mapping[str, str], facts: Facts, name: str, tags: list[s
     for key, text in labels.items():
         if key.startswith(_TAG):
             tags += (f"{key.removeprefix(_TAG)}={value}" for value in _split(text))
+        elif key == ProgramSpec.egress_allow.option:  # its commas separate ports
+            spec.given[ProgramSpec.egress_allow] = [text]
         elif key in _LABELS:
             spec.given[_LABELS[key]] = _split(text) if isinstance(_LABELS[key], Repeated) else text
     if spec.at and facts.expose:

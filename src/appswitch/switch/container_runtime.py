@@ -327,6 +327,8 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
         ProgramSpec.balance: options.balance,
         ProgramSpec.weight: options.weight,
         ProgramSpec.egress: options.egress,
+        ProgramSpec.egress_allow: [options.egress_allow] if options.egress_allow else [],
+        ProgramSpec.egress_audit: options.egress_audit or None,
         ProgramSpec.wait_for: [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         ProgramSpec.wait_timeout: duration.decimal(options.wait_timeout),
         ProgramSpec.link: [f"{alias}={name}" for alias, name in options.link.items()],

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import lru_cache
 from typing import Any
 
 from appswitch.model import allow_list, exposure, health, host_ports, links, opening, publication
@@ -68,6 +69,14 @@ def check_request(message: Mapping[str, Any], argv: Sequence[str] = (), user: in
     )
 
 
+def option_warnings(options: ProgramOptions) -> list[str]:
+    """Return warnings about a program's options, once the switch's defaults are filled in."""
+    if options.egress_allow and options.egress == DENY:
+        option = "--egress-audit" if options.egress_audit else "--egress-allow"
+        return [f"{option} allows nothing, because this program also has --egress deny: give it --egress allow"]
+    return []
+
+
 def _options(spec: ProgramSpec) -> ProgramOptions:
     if len(spec.wait_for) > MAX_WAIT_FOR:
         raise Refusal(f"--wait-for: give at most {MAX_WAIT_FOR} names, as NAME or NAME:PORT")
@@ -89,21 +98,17 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         at=at,
         open=opening.check(map(opening.parse, spec.open)),
         link=links.parse(spec.link),
-        egress_allow=_allow_list(spec),
+        egress_allow=_allow_list(spec.egress_allow) if spec.egress_allow or spec.egress_audit else "",
         egress_audit=spec.egress_audit,
         host_port=_host_ports(spec.host_port),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
     )
 
 
-def _allow_list(spec: ProgramSpec) -> str:
-    if not spec.egress_allow and not spec.egress_audit:
-        return ""
-    if spec.egress == DENY:
-        option = "--egress-allow" if spec.egress_allow else "--egress-audit"
-        raise Refusal(f"{option} has no effect with --egress deny, which denies everything outside: leave one out")
+@lru_cache(maxsize=1)  # the parts of an application often have the same long list
+def _allow_list(values: tuple[str, ...]) -> str:
     try:
-        return allow_list.normalize(spec.egress_allow)
+        return allow_list.normalize(values)
     except ValueError as error:
         raise Refusal(f"--egress-allow {error}") from None
 

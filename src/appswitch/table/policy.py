@@ -123,11 +123,8 @@ class PolicyTable:
     def _put_owners(self, title: str, owners: Owners, txn: Any) -> bool:
         """Store the owners of the policy `title`. Return whether the entries changed."""
         before = self._read_entries(txn)
-        txn.put(
-            _OWNERS,
-            pack([title, str(owners.network), [entry.stored_fields() for entry in owners.entries]]),
-            db=self.database,
-        )
+        entries = [entry.stored_fields() for entry in owners.entries]
+        txn.put(_OWNERS, pack([title, str(owners.network), entries]), db=self.database)
         if before.entries == owners.entries:
             return False
         for vip in self._read_held(txn):

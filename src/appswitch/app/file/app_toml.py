@@ -9,18 +9,20 @@ import unicodedata
 from collections.abc import Callable, Collection
 from typing import Any
 
-from appswitch.app.file import document
+from appswitch.app.file import allow_lists, document
 from appswitch.app.file.document import EXTERNAL, INCLUDE, ONCE, RUN, AppEntry, AppFile, FileError, format_value
 from appswitch.model import host_ports
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.policy.document.positions import Positions
-from appswitch.model.program_spec import FIELDS, Repeated
+from appswitch.model.program_spec import FIELDS, Flag, Repeated
 from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
 _OPTIONS = {field.option: field for field in FIELDS}
 _PART_KEYS = (*_KINDS, "needs", "dir", "env", "env-file", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
+_SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT)
+_TOP_KEYS = ("name", "ip", "strict", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "env")
 #: Maps the keys of Compose and other tools to ours, for suggestions in error messages.
 _SYNONYMS = {
@@ -89,6 +91,11 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
             app_file.strict = strict
         case "host-ports" | "host_ports" | "host-port", _:
             app_file.host_ports = _convert(key, lambda given: host_ports.parse(_to_strings(given)), value)
+        case _ if (option := key.replace("_", "-")) in _SHARED_OPTIONS:
+            if option in app_file.options:
+                raise ValueError(f"{option} is already set: keep one")
+            app_file.options[option] = _convert(option, lambda given: _to_option(option, given), value)
+            app_file.lines[option] = app_file.lines[key]
         case "env", _:
             app_file.env = _convert("env", _to_environment, value)
         case "env-file" | "env_file", _:
@@ -104,7 +111,7 @@ def _set_top_level(app_file: AppFile, key: str, value: object) -> None:
         case _ if key in _PART_KEYS:
             raise ValueError(f"{key} belongs to a part: put it below a table such as [web]")
         case _:
-            raise ValueError(_unknown_key_message(key, ("name", "ip", "strict", "env", "env-file", "host-ports")))
+            raise ValueError(_unknown_key_message(key, _TOP_KEYS))
 
 
 def _parse_entry(path: str, name: str, line: int, table: dict[str, Any], lines: dict[str, int]) -> AppEntry:
@@ -187,10 +194,19 @@ def _set_entry_key(entry: AppEntry, key: str, value: object) -> None:
             entry.ready = port
         case "ready", _:
             raise ValueError(f'takes "listen", "start" or a port, not {format_value(value)}')
-        case _ if isinstance(_OPTIONS[key], Repeated):
-            entry.options[key] = _to_strings(value)
         case _:
-            entry.options[key] = [_to_string(value).strip().lower() if _OPTIONS[key].choices else _to_string(value)]
+            entry.options[key] = _to_option(key, value)
+
+
+def _to_option(key: str, value: object) -> list[str]:
+    """Return the values of an option of `appswitch run`."""
+    if isinstance(_OPTIONS[key], Flag):
+        if not isinstance(value, bool):
+            raise ValueError(f"takes true or false, not {format_value(value)}")
+        return [str(value).lower()]
+    if isinstance(_OPTIONS[key], Repeated):
+        return _to_strings(value)
+    return [_to_string(value).strip().lower() if _OPTIONS[key].choices else _to_string(value)]
 
 
 def _to_string(value: object) -> str:

@@ -80,6 +80,7 @@ class AppFile:
     name: str | None = None
     ip: str | None = None
     strict: bool = False
+    options: dict[str, list[str]] = field(default_factory=dict)  # `egress-allow` and `egress-audit`, for all parts
     host_ports: tuple[int, ...] = ()
     env: dict[str, str] = field(default_factory=dict)
     env_files: list[str] | None = None  # None stands for .env, if that exists

@@ -10,13 +10,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
 
-from appswitch.app.file import app_toml, copy_variables, env_files, foreman_options, procfile
+from appswitch.app.file import allow_lists, app_toml, copy_variables, env_files, foreman_options, procfile
 from appswitch.app.file.document import INCLUDE, MAX_PARTS, ONCE, RUN, AppEntry, AppFile, FileError, format_value
 from appswitch.app.file.foreman_options import ForemanOptions
 from appswitch.app.file.planner import Planner, Source
 from appswitch.app.file.reading import display_path, read_text
 from appswitch.app.plan import APP_VARIABLE, URL_VARIABLE, Plan
 from appswitch.control.errors import SwitchError
+from appswitch.launch import allow_list_file
 from appswitch.model.containers.engine_tags import as_label
 from appswitch.model.identity import Refusal, check_name
 from appswitch.text.system_text import encodable
@@ -201,6 +202,18 @@ def _parse_toml(path: Path) -> AppFile:
         raise
 
 
+def _read_allow_lists(document: AppFile, folder: Path) -> None:
+    """Replace each `egress-allow` by its normalized list, with the entries of each @FILE."""
+    tables: list[AppFile | AppEntry] = [document, *document.entries.values()]
+    for table in tables:
+        if (values := table.options.get(allow_lists.ALLOW)) is not None:
+            try:
+                table.options[allow_lists.ALLOW] = [allow_list_file.expand(map(encodable, values), str(folder))]
+            except ValueError as error:
+                reason = f"{allow_lists.ALLOW} {error}".replace(" --", " ")
+                raise FileError(document.path, table.lines[allow_lists.ALLOW], reason) from None
+
+
 def _foreman_options(folder: Path, warn: Callable[[str], object]) -> ForemanOptions:
     path = folder / foreman_options.FILE_NAME
     return (
@@ -227,6 +240,7 @@ class _Loader:
             document = _parse_toml(path)
             line = document.lines.get("env-file", 1)
             paths = self._env_paths(folder, document.env_files, document.path, line) if chosen is None else chosen
+        _read_allow_lists(document, folder)
         own = copy_variables.of(document, host)
         copy_variables.expand_tables(document, own)
         name = document.name or checkout(folder).name

@@ -13,6 +13,7 @@ from contextlib import suppress
 from graphlib import CycleError, TopologicalSorter
 from typing import NamedTuple
 
+from appswitch.app.file.allow_lists import AUDIT, Outbound
 from appswitch.app.file.document import (
     AUTO,
     COMMAND_PART,
@@ -63,6 +64,7 @@ class _Scope(NamedTuple):
     links: dict[str, str]
     outside_targets: list[str] | None  # what it may connect to outside itself; None unless an including file is strict
     outer_host_ports: tuple[int, ...] = ()
+    outer_outbound: Outbound = Outbound()
 
     @property
     def entries(self) -> dict[str, AppEntry]:
@@ -73,6 +75,16 @@ class _Scope(NamedTuple):
         """The values of `--host-port` for all its parts."""
         ports = host_ports.union(self.outer_host_ports, self.source.document.host_ports)
         return [host_ports.show(ports)] if ports else []
+
+    def outbound(self, entry: AppEntry | None = None) -> Outbound:
+        """Return the allow list of all its parts, or of one. Raises FileError if an including file forbids it."""
+        result, document = self.outer_outbound, self.source.document
+        for table in (document, entry) if entry else (document,):
+            try:
+                result = result.extended(table.options)
+            except ValueError as error:
+                raise FileError(document.path, table.lines[AUDIT], str(error)) from None
+        return result
 
     def host_of(self, entry: AppEntry) -> str:
         return entry.host_below(self.host)
@@ -103,6 +115,7 @@ class Planner:
         options += [f"--ip={source.document.ip}"] if source.document.ip else []
         options += link_options(self._links(root))
         options += [f"--host-port={ports}" for ports in root.host_ports]
+        options += _as_arguments(root.outbound().options())
         options += [f"--tag={tag}" for tag in _shared_groups(source.document)]
         return Plan(root.host, self._file, parts, source.dotenv | source.document.env, [*options, TRANSPORT_OPTION])
 
@@ -147,6 +160,9 @@ class Planner:
         if entry.kind == EXTERNAL and host in self._copy_hosts.values():
             raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
+        options.pop(AUDIT, None)
+        if options.get("egress") != ["deny"]:
+            options |= scope.outbound(entry).options()
         if scope.host_ports:
             options["host-port"] = [*scope.host_ports, *options.get("host-port", ())]
         if host == scope.host and document.ip:
@@ -205,6 +221,7 @@ def _included_scope(scope: _Scope, entry: AppEntry, needs: list[str]) -> _Scope:
         links,
         targets,
         host_ports.parse(scope.host_ports),
+        scope.outbound().for_include(),
     )
 
 
@@ -290,7 +307,11 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
         raise FileError(path, entry.line_of("needs"), reason)
     if problem := _refusal_message(options | {"link": [*options.get("link", ()), *map("=".join, links.items())]}):
         raise FileError(path, entry.line, f"the application has too many parts with long names ({problem})")
-    return [f"--{key}={value}" for key, values in options.items() for value in values]
+    return _as_arguments(options)
+
+
+def _as_arguments(options: Options) -> list[str]:
+    return [f"--{key}" if key == AUDIT else f"--{key}={value}" for key, values in options.items() for value in values]
 
 
 def _without(options: Options, key: str) -> Options:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from appswitch.model import app_tags
+from appswitch.model import allow_list, app_tags
 from appswitch.model.address import pack, unpack
 from appswitch.model.identity import Refusal, check_name
 from appswitch.switch import short_names
@@ -84,6 +84,8 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "transport": options.transport,
         "balance": options.balance,
         "egress": options.egress,
+        "egress_allow": allow_list.entries_of(options.egress_allow) if options.egress_allow else None,
+        "egress_audit": options.egress_audit,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,
         "expose": [f"{endpoint}:{endpoint.port}" for exposure in options.expose for endpoint in exposure.places()],

@@ -20,7 +20,7 @@ from typing import NoReturn
 
 from appswitch.channel import codec
 from appswitch.channel.codec import Message
-from appswitch.linux.fd_passing import send_with_fds, skip
+from appswitch.linux.fd_passing import skip
 from appswitch.linux.storage import reserve
 from appswitch.switch.backoff import Throttle
 from appswitch.switch.supervisor.forks import Forks, OnExit
@@ -173,12 +173,12 @@ class Child:
         while self._queue and self.channel is not None:
             _, data, fds = self._queue[0]
             try:
-                send_with_fds(self.channel, data, fds)
+                codec.send_encoded(self.channel, data, fds)
             except (BlockingIOError, InterruptedError):
                 return True
             except OSError as error:
                 # ETOOMANYREFS: too many descriptors are in flight until the child reads some.
-                if error.errno in (errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM):
+                if error.errno in (errno.ENOBUFS, errno.ETOOMANYREFS, errno.ENOMEM, errno.EMFILE, errno.ENFILE):
                     return True
                 self._queue.clear()  # the child is exiting, and its replacement gets the whole state
                 return False

@@ -29,7 +29,7 @@ from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
 from appswitch.switch import published_ports, unit_filters
 from appswitch.switch.policy import exchange, owners, users
-from appswitch.switch.program_request import ProgramRequest, check_request
+from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor import attach_messages, containers, descriptors, kernel_programs
 from appswitch.switch.supervisor.child import Child
@@ -153,6 +153,7 @@ class Programs:
         self._keeper.put("numbers", {"next": entry.number + 1})
         self._control.reset_timeout(client)
         warnings += group_typo_warnings(key for key, _ in entry.identity.tags)
+        warnings += option_warnings(entry.options)
         warnings += published_ports.gateway_warnings(entry.options.at, self._run_dir.table)
         warnings += unit_filters.warnings(systemd_units.of_process(pid), entry.options)
         if container and not container.is_exec:

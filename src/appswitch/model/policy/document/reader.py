@@ -198,7 +198,7 @@ class _Reader:
         readers = (partial(self._owner, table, ("owner", number)) for number, table in enumerate(tables))
         return [owner for reader in readers if (owner := self._tolerated(reader, "the entry is ignored"))]
 
-    def _tolerated(self, read_part: Callable[[], T], effect: str) -> T | None:
+    def _tolerated(self, read_part: Callable[[], T | None], effect: str) -> T | None:
         """Call `read_part`. In a stored policy an error is only a warning: releases stored any unknown key."""
         try:
             return read_part()
