@@ -138,9 +138,10 @@ class ManagePolicy(ControlRequest, op="policy"):
     """Reads or changes the policy. `show` takes a `version`. `apply` replaces version `after` with `text`.
 
     `text` is compressed and in base64. `cut` also closes the open connections that the new policy denies.
+    `lookups` returns the names by which programs found outside addresses.
     """
 
-    action: Literal["history", "show", "inventory", "apply"]
+    action: Literal["history", "show", "inventory", "lookups", "apply"]
     version: str | None = None
     text: str = ""
     after: str | None = None

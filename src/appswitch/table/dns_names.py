@@ -48,9 +48,14 @@ class DnsNameWriter:
 
 def read(directory: str) -> dict[tuple[str, str], str]:
     """Map each client and address to the name that the client resolved last."""
+    return {(client, address): name for client, address, name in read_all(directory)}
+
+
+def read_all(directory: str) -> list[tuple[str, str, str]]:
+    """Return each recorded client, address and name, oldest first."""
     with suppress(FileNotFoundError), open(f"{directory}/{_FILE}", "rb") as file:
         if os.fstat(file.fileno()).st_size == _LAYOUT.end:
             reading = history.read(file.fileno(), _LAYOUT, {})
             rows = (reading.descriptions[key] for _, key, _ in reading.records)
-            return {(client, address): name for client, address, name in rows}
-    return {}
+            return [(client, address, name) for client, address, name in rows]
+    return []

@@ -35,13 +35,14 @@ _MAX_LINES = 50  # of one list
 _FEW_CHANGES = 10  # a longer list of changes gets an explanation
 _EXIT_INCOMPLETE = 3
 _ALLOW_UNKNOWN = "--allow-unknown-keys"
+_ALLOW_LIST = "--allow-list"
 _DEFAULT_SINCE, _MAX_SINCE = "1h", 1e9
 _ROLLOUT_TIMEOUT, _POLL_INTERVAL = 20.0, 0.1
 
 
 def main(values: Values) -> int:
     actions = {  # the handler, and its minimum and maximum number of arguments
-        "suggest": (_suggest, 0, 0),
+        "suggest": (_suggest, 0, int(values.flag(_ALLOW_LIST))),
         "check": (_check, 1, 1),
         "apply": (_apply, 1, 1),
         "show": (_show, 0, 1),
@@ -54,29 +55,45 @@ def main(values: Values) -> int:
         raise UsageError(f"expected a subcommand{suggestion(action, actions)}: {_USAGE}")
     handler, min_args, max_args = actions[action]
     if not min_args <= len(args) <= max_args:
+        if action == "suggest":
+            raise UsageError(f"write policy suggest, or policy suggest {_ALLOW_LIST} [PROGRAM]")
         raise UsageError(f"write policy {next(each for each in _USAGE.split(' | ') if each.startswith(action))}")
     if values.flag("--cut") and action not in ("apply", "rollback"):
         raise UsageError("--cut applies only to apply and rollback")
     if values.flag(_ALLOW_UNKNOWN) and action not in ("check", "apply", "rollback"):
         raise UsageError(f"{_ALLOW_UNKNOWN} applies only to check and apply")
-    if values.flag("--since") and action != "suggest":
-        raise UsageError("--since applies only to suggest")
+    for option in ("--since", _ALLOW_LIST):
+        if values.flag(option) and action != "suggest":
+            raise UsageError(f"{option} applies only to suggest")
     return handler(values, args)
 
 
-def _suggest(values: Values, _: list[str]) -> int:
+def _suggest(values: Values, args: list[str]) -> int:
     from appswitch.cli.policy.observed import observe  # imported late, because it loads parts of the switch
 
     if not values.flag("--since"):
         values.put("--since", _DEFAULT_SINCE)
+    if values.flag(_ALLOW_LIST):
+        return _suggest_allow_list(values, args[0] if args else None)
     flows, programs, gaps = observe(lambda message: ask(values, message), values.seconds("--since", 0, _MAX_SINCE))
     title = f"Suggested from the flows of the last {values.one('--since')}, and the open connections."
     text, warnings = suggest(flows, programs, title, gaps)
     too_large = len(text.encode()) > MAX_POLICY_SIZE or len(compress(text)) > MAX_PACKED_SIZE
     if too_large or text.count("\n[[rule]]\n") > MAX_RULES:
         warnings.append("this policy is too large to apply: merge its rules with patterns and networks")
-    code = print_result(indented({"text": text, "warnings": warnings}) if _is_json(values) else text.removesuffix("\n"))
-    for warning in warnings:
+    return _print_suggestion(values, {"text": text, "warnings": warnings})
+
+
+def _suggest_allow_list(values: Values, program: str | None) -> int:
+    from appswitch.cli.policy.allow_list import suggest_list
+
+    result = suggest_list(lambda message: ask(values, message), program, values.seconds("--since", 0, _MAX_SINCE))
+    return _print_suggestion(values, {"text": result.text(), **result._asdict()})
+
+
+def _print_suggestion(values: Values, document: Row) -> int:
+    code = print_result(indented(document) if _is_json(values) else document["text"].removesuffix("\n"))
+    for warning in document["warnings"]:
         warn(warning)
     return code
 
@@ -359,6 +376,7 @@ COMMAND = Command(
     "Manage the access policy: one TOML document for all hosts, with its own tests.",
     (
         Option("--since", "TIME", f"suggest: use the flows of the last 10m, 2d, … (default: {_DEFAULT_SINCE})"),
+        Option(_ALLOW_LIST, help="suggest: print one program's list for `run --egress-allow @FILE`"),
         Option("--cut", help="apply, rollback: also close the open connections that it denies"),
         Option(_ALLOW_UNKNOWN, help="check, apply: warn of unknown keys instead of refusing them"),
         OUTPUT,
@@ -367,6 +385,7 @@ COMMAND = Command(
     main,
     """
     suggest              print a policy that allows only the flows seen
+    suggest --allow-list [PROGRAM]   print the outside names that it used
     check FILE           run its tests, and show what it would change
     apply FILE           the same, then enforce it on all hosts
     show [VERSION]       print the document
@@ -390,7 +409,8 @@ or outside:DOMAIN. A document looks like this (docs/policy.md):
     by = { host = "db-*", user = "postgres" }
 
 `suggest` reads the flows and open connections of all hosts, and warns if they do not cover the period. Review its
-output before you apply it.
+output before you apply it. With --allow-list, PROGRAM is a name or ID on this host, also of one that has exited. The
+default is the last that ran with --egress-audit.
 
 Only root and the switch's user can apply and roll back.
 Exit code 1: the document is rejected, or `test` finds only denials. Exit code 3: it is applied, but a host has not
@@ -400,7 +420,8 @@ JSON: check: {rules, owners, tests, errors and warnings: [{line, column, text}],
 protocol, before, after, rule, line}], losses: [{program (null: a gateway), host, reason}], replaces (an id)};
 apply and rollback add {version, id, cut, missing: [host],
 unjudged: [{host, text}], synced}; history: [{version, id, current, overruled, cut, time, user, host, note}];
-show: one of these with text, or null; suggest: {text, warnings: [text]};
+show: one of these with text, or null; suggest: {text, warnings: [text]}, and with --allow-list {program,
+entries: [text], denied: [text]} too;
 test: [{client, server, port, protocol, hosts, decision: allowed | audited | denied, rule, line}].""",
     takes_args=True,
 )

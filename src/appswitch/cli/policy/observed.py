@@ -15,8 +15,10 @@ from typing import Any, NamedTuple
 from appswitch.cli.output import Row
 from appswitch.control import requests
 from appswitch.control.requests import AskHosts, ListFlows, ListPrograms
-from appswitch.model import app_tags
+from appswitch.model import app_tags, domains
 from appswitch.model.address import is_any, is_link_local, is_loopback, pack, unpack
+from appswitch.model.allow_list_suggestion import Lookups
+from appswitch.model.capabilities import DOMAINS
 from appswitch.model.flow import ALLOWED, DEFAULT_LIMIT, DENIED, FAILED, MAX_LIMIT, PASSED, REFUSED
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.document.suggest import FlowEnd, ObservedFlow
@@ -25,6 +27,7 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.service import program_of
 from appswitch.switch import member_list
 from appswitch.switch.policy.inventory import parties
+from appswitch.text.names import format_names
 
 Ask = Callable[[requests.ControlRequest], Any]
 _MAX_QUERIES = 200
@@ -37,7 +40,7 @@ class _Endpoint(NamedTuple):
 
 def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], list[str]]:
     """Return the traffic of the last `seconds` on all hosts, the running programs, and a warning for each gap."""
-    uptime, now = ask(requests.GetStatus())["uptime_s"], time.time()
+    status, now = ask(requests.GetStatus()), time.time()
     inventory = ask(requests.ManagePolicy(action="inventory"))
     by_id = inventory["numbers"]  # this host's programs
     programs = [Party.from_document(each) for each in (*inventory["programs"], *by_id.values())]
@@ -45,7 +48,7 @@ def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], l
     request = ListFlows(all_hosts=True, seconds=seconds, limit=MAX_LIMIT)
     rows, gaps = passed_flows(ask, request, sorted({party.label for party in programs}), targets)
     failed = ask(request | ListFlows(verdicts=[DENIED, REFUSED, FAILED]))["flows"]
-    gaps += coverage_gaps(uptime, ask(requests.ListMembers()), rows + failed, now - seconds, now)
+    gaps += coverage_gaps(status["uptime_s"], ask(requests.ListMembers()), rows + failed, now - seconds, now)
 
     connections = ListPrograms(connections=True)
     remote = ask(AskHosts(request=connections.message()))
@@ -56,7 +59,36 @@ def observe(ask: Ask, seconds: float) -> tuple[set[ObservedFlow], list[Party], l
     for host, host_programs in ask(AskHosts(request=ListPrograms().message()))["answers"].items():
         programs += [party for party in parties(Access(), host, host_programs) if not party.name]
     seen = {flow for row in rows + failed if (flow := seen_in_flow(row))}
-    return seen | set(seen_in_connections(ends, programs, rows)), programs, list(dict.fromkeys(gaps))
+    seen |= set(seen_in_connections(ends, programs, rows))
+    if DOMAINS in status.get("capabilities", ()):
+        reply = ask(requests.ManagePolicy(action="lookups"))
+        named = with_domains(seen, lookups_of(reply, rows + failed))
+        if not reply["outdated"]:
+            seen = named
+        elif named != seen:
+            hosts = format_names(reply["outdated"])
+            gaps.append(f"this has addresses instead of names, because these members are too old for `domain`: {hosts}")
+    return seen, programs, list(dict.fromkeys(gaps))
+
+
+def lookups_of(reply: Row, flows: Sequence[Row] = ()) -> Lookups:
+    """Combine this host's reply to the action `lookups` with the names in flows, which may be from other hosts."""
+    names: dict[tuple[str, str], list[str]] = {}
+    in_flows = {(row["client"], row["destination"], row["dns_name"]) for row in flows if row.get("dns_name")}
+    for client, address, name in sorted({*map(tuple, reply["lookups"]), *in_flows}):
+        names.setdefault((client, address), []).append(name)
+    return names
+
+
+def with_domains(flows: set[ObservedFlow], lookups: Lookups) -> set[ObservedFlow]:
+    """Replace each outside server's address by the names that its client looked up, if names can allow it."""
+    result = set()
+    for flow in flows:
+        names: list[str] = []
+        if flow.server.outside and domains.may_stand_for(pack(flow.server.label), exact=True):
+            names += filter(domains.is_name, lookups.get((flow.client.label, flow.server.label), ()))
+        result |= {flow._replace(server=FlowEnd(name, outside=True)) for name in names} or {flow}
+    return result
 
 
 def passed_flows(

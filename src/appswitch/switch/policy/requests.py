@@ -8,10 +8,12 @@ from typing import Any
 
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManagePolicy
+from appswitch.model.capabilities import DOMAINS
 from appswitch.model.policy.versions import decompress, number_of
-from appswitch.switch.policy import inventory, users
+from appswitch.switch.policy import inventory, owners, users
 from appswitch.switch.policy.history import History
 from appswitch.switch.policy.store import Store
+from appswitch.table import dns_names
 
 Row = dict[str, Any]
 _MAX_NOTE_LENGTH = 200
@@ -27,6 +29,9 @@ def answer(store: Store, uid: int, request: ManagePolicy) -> Any:
             return _show(store.versions(), request.version)
         case "inventory":
             return inventory.inventory(store.view, store.table, uid)
+        case "lookups":
+            outdated = owners.outdated_members(store.table, DOMAINS)
+            return {"lookups": dns_names.read_all(store.table.directory), "outdated": outdated}
         case "apply":
             return _apply(store, uid, request)
 

@@ -36,6 +36,7 @@ class Side(NamedTuple):
     user: tuple[int, ...] = ()
     outside: bool = False
     note: str = ""
+    domain: tuple[str, ...] = ()
 
 
 class SideChooser:

@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import count, product
 from typing import NamedTuple
 
+from appswitch.model import domains
 from appswitch.model.address import pack, unpack
 from appswitch.model.flow import DENIED, PASSED
 from appswitch.model.policy.document.sides import Side, SideChooser
@@ -22,7 +23,7 @@ _OUTSIDE = Side(outside=True)
 
 
 class FlowEnd(NamedTuple):
-    """One end of a flow. `label` is a program's name, its virtual IP if it has no name, or an outside address."""
+    """One end of a flow. `label` is a program's name, else its virtual IP, or an outside address or domain."""
 
     label: str
     outside: bool = False
@@ -99,11 +100,11 @@ def _rule_keys(flow: ObservedFlow, sides: SideChooser) -> list[tuple[Side, Side,
     return list(product(clients, servers, [flow.protocol]))
 
 
-def _outside_sides(address: str) -> set[Side]:
+def _outside_sides(label: str) -> set[Side]:
     try:
-        return {Side(ip=(unpack(pack(address)),), outside=True)}
+        return {Side(ip=(unpack(pack(label)),), outside=True)}
     except ValueError:
-        return set()
+        return {Side(domain=(label,))} if domains.is_name(label) else set()
 
 
 def _build_rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
@@ -111,8 +112,11 @@ def _build_rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
     rules = []
     clients: dict[tuple[Side, str, int], list[str]] = defaultdict(list)
     servers: dict[_Rule, list[str]] = defaultdict(list)
+    named: dict[_Rule, list[str]] = defaultdict(list)
     for (client, server, protocol), numbers in ports.items():
-        if client.outside:
+        if server.domain:
+            named[_Rule(client, _OUTSIDE, protocol, tuple(sorted(numbers)))] += server.domain
+        elif client.outside:
             for port in numbers:
                 clients[server, protocol, port] += client.ip
         elif server.outside:
@@ -126,6 +130,7 @@ def _build_rules(ports: dict[tuple[Side, Side, str], set[int]]) -> list[_Rule]:
     for rule, addresses in servers.items():
         note = "Only the outside addresses that were seen. A DNS name may get others."
         rules.append(rule._replace(server=Side(ip=tuple(sorted(addresses, key=pack)), outside=True, note=note)))
+    rules += [rule._replace(server=Side(domain=tuple(sorted(names)))) for rule, names in named.items()]
     return sorted(rules)
 
 
@@ -153,7 +158,7 @@ def _tests(rules: Sequence[_Rule]) -> Iterator[str]:
 
 def _example(side: Side) -> Side:
     """Return a concrete side for a test, with no pattern and at most one address."""
-    return side._replace(name=side.name.replace("*", "example"), ip=side.ip[:1], note="")
+    return side._replace(name=side.name.replace("*", "example"), ip=side.ip[:1], domain=side.domain[:1], note="")
 
 
 def _test_text(test: _Rule, expected: str) -> str:
@@ -172,7 +177,8 @@ def _describe(side: Side) -> str:
 
 
 def _inline_table(side: Side, **more: object) -> str:
-    keys = {"outside": side.outside, "name": side.name, "ip": side.ip, "tag": side.tag, "user": side.user} | more
+    keys = {"outside": side.outside, "name": side.name, "ip": side.ip, "tag": side.tag, "user": side.user}
+    keys |= {"domain": side.domain, **more}
     return "{ " + ", ".join(f"{key} = {_toml_value(value)}" for key, value in keys.items() if value) + " }"
 
 
