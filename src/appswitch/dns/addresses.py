@@ -1,0 +1,55 @@
+"""Reads which addresses a DNS answer gives to the name that was asked for, through any aliases (CNAME)."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from appswitch.dns import message as dns
+from appswitch.model.address import MAPPED
+
+#: By record type: the size of its data, and what precedes that in the switch's form of an address.
+_FORMS = {dns.A: (4, MAPPED), dns.AAAA: (16, b"")}
+#: A name has at most 127 labels, and no encoder needs more pointers than labels.
+_MAX_STEPS = 256
+
+
+def name_text(labels: Sequence[bytes]) -> str:
+    """Return a name in lower case. A dot in a label, and unprintable bytes, are escaped (RFC 1035, 5.1)."""
+    return ".".join(
+        "".join(chr(c) if 32 < c < 127 and c not in b".\\" else f"\\{c:03}" for c in label.lower()) for label in labels
+    )
+
+
+def of_answer(answer: bytes) -> list[bytes]:
+    """Return the addresses of the question's name. Records of unrelated names do not count. Raises MalformedDns."""
+    _, _, questions, count, *_ = dns.HEADER.unpack_from(answer)
+    if dns.rcode(answer) != dns.NOERROR or questions != 1:
+        return []
+    aliases: dict[bytes, bytes] = {}
+    addresses: dict[bytes, list[bytes]] = {}
+    for record in dns.records(answer, dns.question(answer).end, count):
+        size, prefix = _FORMS.get(record.rtype, (None, b""))
+        if record.rclass == dns.IN and record.rtype == dns.CNAME:
+            aliases[_expand(answer, record.offset)] = _expand(answer, record.data)
+        elif record.rclass == dns.IN and record.end - record.data == size:
+            addresses.setdefault(_expand(answer, record.offset), []).append(prefix + answer[record.data : record.end])
+    name = _expand(answer, dns.HEADER.size)
+    while name in aliases and name not in addresses:
+        name = aliases.pop(name)  # a loop ends, as each alias is followed once
+    return addresses.get(name, [])
+
+
+def _expand(message: bytes, offset: int) -> bytes:
+    """Return the encoded name at `offset`, in lower case and without compression."""
+    name = b""
+    for _ in range(_MAX_STEPS):
+        if offset >= len(message) or 63 < (length := message[offset]) < 0xC0:
+            break
+        if length == 0:
+            return name.lower()
+        if length >= 0xC0:
+            offset = int.from_bytes(message[offset : offset + 2]) & 0x3FFF
+        else:
+            name += message[offset : offset + 1 + length]
+            offset += 1 + length
+    raise dns.MalformedDns("a record's name has no end")

@@ -1,0 +1,48 @@
+"""Reads the names that the host's /etc/hosts gives to outside addresses. Programs resolve those without a query."""
+
+from __future__ import annotations
+
+import os
+from contextlib import suppress
+
+from appswitch.model import domains
+from appswitch.model.address import pack
+
+PATH = "/etc/hosts"
+#: Block lists have up to a million such lines, and no name grants these addresses.
+_SKIPPED = ("0.0.0.0", "127.", "#")
+
+FileVersion = tuple[int, ...]
+
+
+class HostsFile:
+    """A hosts(5) file that is reread when it changes."""
+
+    def __init__(self, path: str = PATH) -> None:
+        self._path = path
+        self._version: FileVersion = ()
+        self._names: dict[bytes, list[str]] = {}
+
+    def version(self) -> FileVersion:
+        """Return a value that changes with the file."""
+        try:
+            status = os.stat(self._path)
+        except OSError:
+            return ()
+        return status.st_ino, status.st_ctime_ns, status.st_size
+
+    def names(self, address: bytes) -> list[str]:
+        """Return the normalized names of an address."""
+        if (version := self.version()) != self._version:
+            self._names = {}
+            with suppress(FileNotFoundError, PermissionError), open(self._path, errors="replace") as file:
+                for line in file:
+                    if not line.startswith(_SKIPPED):
+                        self._add(line.partition("#")[0].lower().split())
+            self._version = version
+        return self._names.get(address, [])
+
+    def _add(self, fields: list[str]) -> None:
+        if names := [name for field in fields[1:] if domains.is_name(name := field.removesuffix("."))]:
+            with suppress(ValueError):
+                self._names.setdefault(pack(fields[0]), []).extend(names)
