@@ -235,6 +235,8 @@ class Hosts:
     With `networks`=2 there is a second bridge: 10.78.0.N and fd78::N on `eth1`.
     """
 
+    host_class = Host
+
     def __init__(
         self,
         count: int,
@@ -249,7 +251,7 @@ class Hosts:
         self._hosts: list[Host] = []
         try:
             for number in range(1, count + 1):
-                host = Host(number, mode, command, env)
+                host = self.host_class(number, mode, command, env)
                 self._hosts.append(host)
                 for network, bridge in enumerate(self._bridges):
                     self._plug_in(host, network, bridge, family)

@@ -219,6 +219,8 @@ class AttachDevice(Message, op="attach_device"):
     container: Container | None = None
     engine: Fd | None = None  # as in `AttachProgram`
     answer: bool = False
+    egress_allow: str = ""  # as in `ProgramOptions`
+    egress_audit: bool = False
 
 
 class DetachDevice(Message, op="detach_device"):

@@ -94,10 +94,13 @@ def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> st
     If the host has no search domain, the C library uses that of `hostname`. It is listed explicitly here, because our
     `search` line disables that fallback.
     """
-    _, _, hostname_domain = hostname.partition(".")
-    search = (hostname_domain,) if host.search is None else host.search
-    domains = " ".join(dict.fromkeys([domain, *(name for name in search if name)]))
+    domains = " ".join(dict.fromkeys([domain, *search_domains(host, hostname)]))
     return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"
+
+
+def search_domains(host: ResolvConf, hostname: str) -> tuple[str, ...]:
+    """Return the domains that the host's C library appends to names."""
+    return tuple(filter(None, (hostname.partition(".")[2],) if host.search is None else host.search))
 
 
 class ResolvConfWatcher:

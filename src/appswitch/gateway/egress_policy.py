@@ -10,7 +10,8 @@ from collections.abc import Collection
 from appswitch.gateway.context import Context
 from appswitch.linux.routes import is_routed
 from appswitch.model.identity import vip_behind
-from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.by_name import verdict_for_any_name
+from appswitch.model.policy.party import Party
 from appswitch.model.reservation import refusal_reason
 from appswitch.model.routing.egress import OUTSIDE, Virtual, is_local
 
@@ -36,7 +37,7 @@ class EgressPolicy:
             rule = "a virtual IP is not outside"
         elif (reservation := table.reservations.at(vip_behind(destination))) is not None:
             rule = refusal_reason(reservation.host)
-        elif (verdict := table.policy.access().verdict(client, outsider(destination), port, proto)).allowed:
+        elif (verdict := verdict_for_any_name(table.policy.access(), client, destination, port, proto)).allowed:
             return None
         else:
             rule = verdict.rule

@@ -15,7 +15,7 @@ from appswitch.kernel.layout import MAX_BACKENDS, MAX_RANGES, REFUSE, TO_OUTSIDE
 from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, MAPPED, OWN_LINK, is_any, is_loopback, is_v4, pack
 from appswitch.model.identity import ULA, Identity
 from appswitch.model.policy.party import outsider
-from appswitch.model.policy.rules import ALLOW, DENY
+from appswitch.model.policy.rules import ALLOW, DENY, EVERYBODY
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
 from appswitch.model.routing.results import Decision, Deny, Reach, Refuse
@@ -145,7 +145,10 @@ def _ranges(
         return
     for rule in policy.rules if policy else ():
         for addresses, ports in product(rule.server.networks or [_ALL_ADDRESSES], rule.ports or [_ALL_PORTS]):
-            if rule.matches(party, outsider(addresses[0]), ports[0], TCP):
+            if rule.server.domains:  # only the worker knows which names the program has resolved
+                if rule._replace(server=EVERYBODY).matches(party, party, ports[0], TCP):
+                    yield layout.range_route(addresses, ports, TO_WORKER)
+            elif rule.matches(party, outsider(addresses[0]), ports[0], TCP):
                 yield layout.range_route(addresses, ports, *(denied if rule.action == DENY else allowed))
     by_default = policy is None or policy.default in (ALLOW, "group")  # groups do not apply to the outside
     yield layout.range_route(_ALL_ADDRESSES, _ALL_PORTS, *(allowed if by_default else denied))

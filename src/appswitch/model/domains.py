@@ -9,13 +9,22 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator
 
-from appswitch.model.address import MAPPED, is_any, is_link_local, is_link_local6, is_loopback, is_multicast, pack
+from appswitch.model.address import (
+    MAPPED,
+    is_any,
+    is_link_local,
+    is_link_local6,
+    is_loopback,
+    is_multicast,
+    is_v4,
+    pack,
+)
 
 WILDCARD = "*."
 MAX_NAME_LENGTH = 253
 #: Underscores are not valid in host names, but occur in SRV records and in some providers' names.
 _NAME = re.compile(r"(?:[a-z0-9_-]{1,63}\.)*[a-z0-9_-]{1,63}")
-#: The first address and the prefix length of each private range: RFC 1918, RFC 6598, unique local, and site-local.
+#: The first address and the prefix length of each private range: RFC 1918, RFC 6598, RFC 4193, site-local, RFC 8215.
 _PRIVATE = [
     (int.from_bytes(pack(first)), length + 96 * ("." in first))
     for first, length in (
@@ -25,9 +34,11 @@ _PRIVATE = [
         ("100.64.0.0", 10),
         ("fc00::", 7),
         ("fec0::", 10),
+        ("64:ff9b:1::", 48),
     )
 ]
-_NAT64 = pack("64:ff9b::")[:12]
+#: The prefixes of IPv6 addresses that lead to the IPv4 address after them: NAT64 (RFC 6052) and 6to4 (RFC 3056).
+_TRANSLATED = pack("64:ff9b::")[:12], pack("2002::")[:2]
 
 
 def normalize(text: str) -> str:
@@ -87,8 +98,11 @@ def may_stand_for(address: bytes, *, exact: bool) -> bool:
 
     Whoever runs a name's DNS server chooses its addresses, so they must not lead into this host or its network.
     """
-    if address.startswith(_NAT64):
-        address = MAPPED + address[12:]
+    for prefix in _TRANSLATED:
+        if address.startswith(prefix):
+            address = MAPPED + address[len(prefix) : len(prefix) + 4]
+    if is_v4(address) and not 0 < address[12] < 240:  # reserved; the tunnel's default range is among these
+        return False
     if any(test(address) for test in (is_any, is_loopback, is_link_local, is_link_local6, is_multicast)):
         return False
     number = int.from_bytes(address)

@@ -61,7 +61,8 @@ class Flow(NamedTuple):
             verdict = FAILED if decision.error == errno.ENETUNREACH else REFUSED
             return flow._replace(verdict=verdict, rule=decision.reason)
         flow = self._replace(service=decision.service) if isinstance(decision, ByEngine) and decision.service else self
-        return flow.with_verdict(decision.verdict, "gateway" if isinstance(decision, ByGateway) else "egress")
+        allowing = Verdict(True, decision.unenforced.rule, audit=True) if decision.unenforced else decision.verdict
+        return flow.with_verdict(allowing, "gateway" if isinstance(decision, ByGateway) else "egress")
 
     def with_verdict(self, verdict: Verdict, transport: str) -> Flow:
         return self._replace(verdict=AUDIT if verdict.audit else ALLOWED, rule=verdict.rule, transport=transport)

@@ -88,7 +88,7 @@ class UdpRouter:
         for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED):
             self._watch(kind, self._on_gateways_change)
 
-        self._outcomes = outcomes = Outcomes(table, stats.add)
+        self.outcomes = outcomes = Outcomes(table, stats.add)
         self._recorder = ConversationRecorder(table, outcomes)
         self.offload = Offload(loop, stats)
         self.affinity = Affinity(run_dir)
@@ -384,7 +384,7 @@ class UdpRouter:
         if lookup.target is not None:  # an address that a container engine assigned
             return self._sandboxes.begin(program, packet, lookup, now)
         decision = self._routes.decide(caller, lookup)
-        self._outcomes.audit_decision(decision, program.id, (destination, port))
+        self.outcomes.audit_decision(decision, program.id, (destination, port))
         if isinstance(decision, Reach):  # the instances that the program may use
             instances = [row for row in decision.instances if pinned and pinned.owns(row)] or decision.instances
             if len(instances) > 1:
@@ -424,7 +424,9 @@ class UdpRouter:
         else:
             hop = self._begin_direct(program, packet, now)
         if hop is not None:
-            hop.flow.parties = FlowParties(program, outsider(packets.table_form(packet.destination)), packet.port)
+            hop.flow.parties = FlowParties(
+                program, outsider(packets.table_form(packet.destination), decision.names), packet.port
+            )
             self._recorder.went_outside(program, packet, decision)
         return hop
 

@@ -10,11 +10,15 @@ from functools import partial
 
 from appswitch.dns import engine_first
 from appswitch.dns import message as dns
-from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, WithAliases, WithExpectedNames
+from appswitch.dns.addresses import name_text
+from appswitch.dns.answers import Decision, Forward, Ignore, NameDirectory, Reply, WithAliases, WithExpectedNames
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import ANY, pack, unpack
 from appswitch.model.identity import Identity, vip_behind
+from appswitch.model.policy import by_name
+from appswitch.relay.dns_filter import DnsFilter
+from appswitch.relay.dns_grants import DnsGrants, is_trusted
 from appswitch.relay.dns_recording import DnsRecording
 from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
@@ -90,7 +94,9 @@ class DnsQueries:
         resolvers: Resolvers,
         stats: Stats,
         decide: Callable[..., Decision],
+        dns_filter: DnsFilter,
     ) -> None:
+        self._filter, self._grants = dns_filter, DnsGrants(table)
         self._timers, self._directory, self._table = timers, directory, table
         self._resolvers, self._stats, self._decide = resolvers, stats, decide
         self._log_limiter = LogLimiter()
@@ -110,13 +116,15 @@ class DnsQueries:
         `program_id` identifies the asker even if it is not attached. `server` is the address that it queried, if known.
         Return the reply if it was delivered and can be cached, because it depends only on the asker and the table.
         """
-        submit = partial(self._resolvers.submit, program_id=program_id, program=asker, over_tcp=over_tcp, server=server)
+        submit = partial(self._forward, program_id=program_id, asker=asker, over_tcp=over_tcp, server=server)
         try:
             decision = self._decide(query, self._view(asker, self._find, with_reserved=True), over_tcp=over_tcp)
             is_fallback = False  # whether the container engine's DNS is asked first, and the table only if that fails
             if isinstance(decision, Reply) and asker is not None and asker.engine_first:
                 override = self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp)
-                is_fallback = not isinstance(override, Reply)
+                # The engine would pass a name that it does not know on to the outside.
+                is_fallback = not isinstance(override, Reply) and self._denial(asker, query) is None
+            denial = self._denial(asker, query) if asker is not None and isinstance(decision, Forward) else None
         except Exception as error:  # a fault in the table must not stop DNS for other programs
             self._stats.add("faults")
             if self._log_limiter.should_log(None, repr(error), time.monotonic()):
@@ -125,6 +133,12 @@ class DnsQueries:
             return None
         if isinstance(decision, Ignore):
             deliver(None)
+        elif asker is not None and denial is not None:
+            # After any other error, resolvers would try again, or stop before the next search domain.
+            deliver(dns.error(query, dns.NXDOMAIN))
+            self._filter.record_denial(asker, _name_of(query), denial)
+        elif asker is None and isinstance(decision, Forward) and self._filter.applies_to(program_id):
+            deliver(dns.error(query, dns.SERVFAIL))
         elif not isinstance(decision, Reply):
             submit(query, deliver=self.recording.watch(asker, query, deliver))
         elif is_fallback:
@@ -135,6 +149,40 @@ class DnsQueries:
             self.recording.record_table_answer(asker, query, decision.message)
             return decision.message
         return None
+
+    def forget(self, program_id: int) -> None:
+        """Drop the grants and other state of a program that has ended."""
+        self._filter.forget(program_id)
+        self._grants.forget(program_id)
+
+    def _denial(self, asker: RelayProgram, query: bytes) -> str | None:
+        return self._filter.denial(asker, _name_of(query))
+
+    def _forward(
+        self,
+        query: bytes,
+        deliver: OnAnswer,
+        program_id: int,
+        asker: RelayProgram | None,
+        over_tcp: bool,
+        server: bytes | None,
+    ) -> None:
+        """Ask an upstream resolver. A name that matters is resolved by one whose answers grant addresses."""
+        name = _name_of(query)
+        if asker is not None and asker.restriction is not None and asker.restriction.audit:
+            deliver = partial(self._audit_and_deliver, asker, name, deliver)
+        granting = partial(self._grants.grant_and_deliver, program_id, name, query, deliver)
+        if asker is None or is_trusted(self._table, asker, server):
+            self._resolvers.submit(query, program_id, asker, over_tcp, granting, server)
+        elif asker.restriction is not None or by_name.is_named(self._table.policy.access(), name):
+            self._resolvers.submit_to_host(query, asker, over_tcp, granting)
+        else:
+            self._resolvers.submit(query, program_id, asker, over_tcp, deliver, server)
+
+    def _audit_and_deliver(self, asker: RelayProgram, name: str, deliver: OnAnswer, answer: bytes) -> None:
+        if dns.rcode(answer) != dns.NXDOMAIN:  # a list gives the same answer
+            self._filter.audit(asker, name)
+        deliver(answer)
 
     def _view(
         self,
@@ -192,3 +240,8 @@ class DnsQueries:
         submit(query, deliver=partial(on_result, "engine"))
         if sibling is not None:
             submit(sibling, deliver=partial(on_result, "sibling"))
+
+
+def _name_of(query: bytes) -> str:
+    """Return the name in a well-formed query."""
+    return name_text(dns.question(query).labels)

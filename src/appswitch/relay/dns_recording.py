@@ -9,6 +9,7 @@ from contextlib import suppress
 from functools import cached_property, lru_cache
 
 from appswitch.dns import message as dns
+from appswitch.dns.addresses import name_text
 from appswitch.dns.lookups import Lookups
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.flow import unresolved
@@ -133,8 +134,4 @@ def _question(body: bytes) -> tuple[str, int] | None:
         return None
     if query_type not in _ADDRESS_SIZES or not labels:
         return None
-    # Unprintable bytes are escaped as in a zone file (RFC 1035, 5.1).
-    texts = (
-        "".join(chr(c) if 32 < c < 127 and c not in b".\\" else f"\\{c:03}" for c in label.lower()) for label in labels
-    )
-    return ".".join(texts), query_type
+    return name_text(labels), query_type

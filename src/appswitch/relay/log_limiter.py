@@ -25,5 +25,10 @@ class LogLimiter:
         logged[subject] = now
         return True
 
+    def has_logged(self, program: int | None, subject: Hashable, now: float) -> bool:
+        """Return whether `subject` was logged for this program within the interval."""
+        logged_at = self._logged.get(program, {}).get(subject)
+        return logged_at is not None and now - logged_at < self._interval
+
     def forget(self, program: int) -> None:
         self._logged.pop(program, None)

@@ -24,6 +24,7 @@ from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
 from appswitch.model.containers.container import Attachment
 from appswitch.model.containers.engine_tags import isolation_reason
+from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay import batches, packets
@@ -48,6 +49,7 @@ class RelayProgram:
         self.expected_names, self.aliases = dict(message.expected), dict(message.links)
         #: How it reaches the outside (`--egress`).
         self.egress, self.by_gateway = message.egress, message.egress == "gateway"
+        self.restriction = granting.restriction(message.egress_allow, message.egress_audit)
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: For each fragmented datagram that it is sending: the conntrack entry, and the fragments so far.
         self.fragments: dict[bytes, tuple[Hop, Reassembler]] = {}
@@ -89,7 +91,12 @@ class RelayProgram:
     def caller(self) -> Caller:
         """The program as an input to the routing decision."""
         assert self.identity is not None
-        return Caller(self.identity, self.egress, self.container)
+        return Caller(self.identity, self.egress, self.container, self.id, self.restriction)
+
+    @property
+    def is_confined(self) -> bool:
+        """Whether it has an allow list that is enforced."""
+        return self.restriction is not None and not self.restriction.audit
 
     def set_attachments(self, attachments: Sequence[Attachment]) -> None:
         """Update a container's engine networks. Old addresses stay valid: sockets may still be bound to them."""

@@ -29,6 +29,7 @@ from appswitch.linux.vnet import FINISHED
 from appswitch.model.address import pack, show, unpack
 from appswitch.relay import dns_streams, packets
 from appswitch.relay.datagrams import UdpRouter
+from appswitch.relay.dns_filter import DnsFilter
 from appswitch.relay.dns_queries import Deliver, DnsQueries
 from appswitch.relay.dns_replies import MESSAGE_OFFSET, DnsReplyCache
 from appswitch.relay.kept_sockets import KeptSockets
@@ -60,12 +61,14 @@ class Relay:
         upstreams: list[str] | None,
         stats: Stats,
         host_file: str = resolv_conf.HOST_PATH,
+        filters_all: bool = False,
     ) -> None:
         """Raises OSError if a socket cannot be created, and ValueError if an upstream is not an address.
 
         `directory` has the DNS names of the service table `table`. `virtual_range` is in CIDR notation. `run_dir`
         receives the socket for DNS over TCP, and the resolv.conf that programs see. `upstreams` are numeric addresses
         to query instead of the resolvers in `host_file`, the host's resolv.conf, which is reread when it changes.
+        `filters_all` is the setting `--dns-forward allowed`.
         """
         self._control, self._stats = control, stats
         self._loop = loop = EventLoop()
@@ -81,7 +84,10 @@ class Relay:
         self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._datagrams.neighbours)
         self._pings = Pings(loop, self._datagrams.neighbours)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
-        self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer)
+        dns_filter = DnsFilter(
+            table, self._datagrams.outcomes, self._resolver_file.search_domains, is_strict=filters_all
+        )
+        self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer, dns_filter)
         self._open_queries = OpenQueries(run_dir)
         self._reply_cache = DnsReplyCache(table.version)
         self._stopped = self._started = False
@@ -170,6 +176,7 @@ class Relay:
             case messages.DetachDevice(program_id) if program_id in self._programs:
                 self._detach(self._programs[program_id])
                 self._resolvers.forget(program_id)
+                self._queries.forget(program_id)
 
     def _attach(self, program: RelayProgram) -> None:
         self._resolver_file.refresh()

@@ -24,6 +24,10 @@ class ResolverFile:
         self._host = resolv_conf.ResolvConfWatcher(host)
         self._written: resolv_conf.ResolvConf | None = None
 
+    def search_domains(self) -> tuple[str, ...]:
+        """Return the host's domains that programs append to names."""
+        return resolv_conf.search_domains(self.refresh(), socket.gethostname())
+
     def refresh(self) -> resolv_conf.ResolvConf:
         """Return the host's current configuration, and rewrite the programs' file if that has changed."""
         current = self._host.current()

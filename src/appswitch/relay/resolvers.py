@@ -66,6 +66,14 @@ class Resolvers:
                 deliver = partial(self._fall_back_to_gateways, query, program_id, over_tcp, deliver)
             self._submit(self._engine_forwarder(program), query, program_id, over_tcp, deliver, servers)
 
+    def submit_to_host(self, query: bytes, program: RelayProgram, over_tcp: bool, deliver: OnAnswer) -> None:
+        """Forward a container's query as any other program's: to the host's resolvers or the gateways'."""
+        if program.by_gateway and self._gateways and self._gateways.are_cut_off:
+            deliver(dns.error(query, dns.SERVFAIL))
+        else:
+            forwarder = self._gateway_forwarder if self._uses_gateways(program) else self._host_forwarder
+            self._submit(forwarder, query, program.id, over_tcp, deliver)
+
     def _submit(
         self,
         forwarder: Forwarder,

@@ -22,11 +22,21 @@ class Denials:
         self.database, self._keys = storage.open(b"denials"), storage.open(b"denial-keys")
 
     def add(
-        self, *, client: str, program: int, tags: Tags, service: str, destination: str, port: int, rule: str
+        self,
+        *,
+        client: str,
+        program: int,
+        tags: Tags,
+        service: str,
+        destination: str,
+        port: int,
+        rule: str,
+        name: str = "",
     ) -> None:
-        """Record a denial. It is dropped if the disk is full."""
+        """Record a denial. `name` is an outside destination's DNS name. It is dropped if the disk is full."""
         values = client, program, [f"{key}={value}" for key, value in tags], service, destination, port, rule
         record: dict[str, Any] = dict(zip(_IDENTIFYING_FIELDS, values, strict=True), time=time.time())
+        record |= {"name": name} if name else {}
         digest = _digest(record)
         with suppress(OSError), self._storage.transaction() as txn:
             cursor = txn.cursor(self.database)
@@ -53,4 +63,5 @@ def _decode(stored: bytes) -> dict[str, Any]:
 
 
 def _digest(record: dict[str, Any]) -> bytes:
-    return hashlib.blake2b(pack([record[key] for key in _IDENTIFYING_FIELDS]), digest_size=16).digest()
+    values = [record[key] for key in (*_IDENTIFYING_FIELDS, "name") if key in record]
+    return hashlib.blake2b(pack(values), digest_size=16).digest()

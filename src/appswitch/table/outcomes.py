@@ -17,12 +17,13 @@ from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Audited, ByEngine, Decision, Deny, GoOutside, Refuse
-from appswitch.model.service import Service
+from appswitch.model.service import UDP, Service
 from appswitch.table.flows import Recorder
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.flows")
 _Address = tuple[bytes, int]
+_AUDIT_PREFIX = "audit: "
 
 
 class Outcomes(Recorder):
@@ -41,17 +42,29 @@ class Outcomes(Recorder):
         flow: Flow | None = None,
         started_at: int = 0,
         program: int = 0,
+        name: str = "",
     ) -> None:
         """Count and store a denial. Omit `flow` if only the client's host should record one."""
         self._count("denied")
         if flow is not None:
             self.add(flow.to_part(service).denied(rule), started_at)
-        _store_denial(self._table, client, (flow.program or 0) if flow else program, service, to, rule)
+        _store_denial(self._table, client, (flow.program or 0) if flow else program, service, to, rule, name)
 
-    def audit(self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address) -> None:
+    def denied_lookup(self, client: Identity, program: int, name: str, rule: str, *, audit: bool = False) -> None:
+        """Store the denial of a DNS query, or what would be one without `audit`. Its destination is the name."""
+        if not audit:
+            self._count("denied")
+            self.add(Flow(client.label, program, None, name, 0, UDP).denied(rule))
+        _store_denial(self._table, client, program, OUTSIDE, None, _AUDIT_PREFIX * audit + rule, name)
+
+    def audit(
+        self, verdict: Verdict, client: Party, program: int, service: str | None, to: _Address, name: str = ""
+    ) -> None:
         """Store a connection among the denials if an `audit` rule allowed it. Equal ones are stored once a second."""
         if verdict.audit:
-            _store_audit(int(time.monotonic()), self._table, client, program, service, to, verdict.rule)
+            _store_audit(
+                int(time.monotonic()), self._table, client, program, service, to, f"allowed by {verdict.rule}", name
+            )
 
     def audit_decision(self, decision: Decision, program: int, to: _Address) -> None:
         """Call `audit` for each verdict by which a routing decision allows the connection."""
@@ -60,14 +73,18 @@ class Outcomes(Recorder):
                 self.audit(verdict, decision.client, program, row.label, (decision.destination, to[1]))
         elif isinstance(decision, GoOutside):
             service = decision.service if isinstance(decision, ByEngine) else ""
-            self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to)
+            name = decision.names[-1] if decision.names else ""
+            self.audit(decision.verdict, decision.client, program, service or OUTSIDE, to, name)
+            if (denial := decision.unenforced) is not None:
+                second = int(time.monotonic())
+                _store_audit(second, self._table, decision.client, program, OUTSIDE, to, denial.rule, denial.name)
 
     def rejected(
         self, client: Identity, decision: Deny | Refuse, to: _Address, flow: Flow, started_at: int = 0
     ) -> None:
         """Count and record a connection that a routing decision has denied or refused."""
         if isinstance(decision, Deny):
-            self.denied(client, decision.service, to, decision.rule, flow, started_at)
+            self.denied(client, decision.service, to, decision.rule, flow, started_at, name=decision.name)
             return
         flow = flow.decided(decision)
         if flow.verdict == REFUSED:
@@ -111,22 +128,26 @@ class Outcomes(Recorder):
 
 @lru_cache(maxsize=1024)
 def _store_audit(
-    second: int, table: Table, client: Party, program: int, service: str | None, to: _Address, rule: str
+    second: int, table: Table, client: Party, program: int, service: str | None, to: _Address, rule: str, name: str
 ) -> None:
     """Store an audit entry. The cache, whose key includes `second`, suppresses repeats within a second."""
-    _store_denial(table, client, program, service or unpack(to[0]), to, f"audit: allowed by {rule}")
+    _store_denial(table, client, program, service or unpack(to[0]), to, _AUDIT_PREFIX + rule, name)
 
 
-def _store_denial(table: Table, client: Party | Identity, program: int, service: str, to: _Address, rule: str) -> None:
+def _store_denial(
+    table: Table, client: Party | Identity, program: int, service: str, to: _Address | None, rule: str, name: str = ""
+) -> None:
+    """Store a denial. `to` is None for a DNS query."""
     try:
         table.add_denial(
             client=client.label,
             program=program,
             tags=client.tags,
             service=service,
-            destination=unpack(to[0]),
-            port=to[1],
+            destination=unpack(to[0]) if to else name,
+            port=to[1] if to else 0,
             rule=rule,
+            name=name,
         )
     except Exception as error:  # the caller must still enforce the verdict
         log.error("cannot record a denial: %s", error)

@@ -17,14 +17,16 @@ from typing import NamedTuple
 
 from appswitch.linux.routes import is_routed
 from appswitch.model.identity import vip_behind
+from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.cluster_ip import Translate
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Decision
+from appswitch.model.routing.results import Decision, GoOutside
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, Service
+from appswitch.table.outside_names import NameDependency, OutsideNames
 from appswitch.table.store import Table
 
 
@@ -35,6 +37,8 @@ class Dependencies(NamedTuple):
     addresses: Sequence[bytes] | None
     #: Whether the destination was in `Routes.virtual`; it is stale once that differs. None if that did not matter.
     virtual: bool | None = None
+    #: What it needs of the destination's DNS names, for `OutsideNames.use`. None if they did not matter.
+    names: NameDependency | None = None
 
 
 class Routes:
@@ -44,6 +48,7 @@ class Routes:
         self._table, self._gateways = table, gateways
         #: The addresses that only AppSwitch assigns. This set changes with the host's routes.
         self.virtual = Virtual(virtual_range, is_routed)
+        self.names = OutsideNames(table)
 
     def connect(
         self,
@@ -53,10 +58,12 @@ class Routes:
         *,
         access: Access | None = None,
         is_live: Callable[[Service], bool] | None = None,
+        name: str = "",
     ) -> tuple[Decision | Translate, Dependencies]:
         """Decide where a TCP connect goes. For a ClusterIP, return a `Translate`: the caller must pick an endpoint.
 
         `access` is a policy to apply instead of the current one. If `is_live` is given, only listeners that pass count.
+        `name` is a DNS name to assume for an outside address, as if the caller had just resolved it.
         """
         table, client = self._table, caller.identity
         vip, visible_address = vip_and_destination(client, address)  # maps loopback to the client's own virtual IP
@@ -75,9 +82,9 @@ class Routes:
             listeners, _ = table.lookup(sandbox.vip, port, client=client)
             listeners = [listener for listener in filter(is_live, listeners) if table.sandboxes.owns(sandbox, listener)]
             destination = destination._replace(rows=listeners)
-        decision = self.decide(caller, destination, access)
+        decision, by_names = self._decide(caller, destination, access, name)
         # Changes of gateways are not recorded under any address.
-        dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual)
+        dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual, by_names)
         may_be_cluster_ip = sandbox is None and cluster_ip.applies_to(destination.caller_sandbox)
         if may_be_cluster_ip and (service := table.cluster_ips.get(address, port)):
             return Translate(service, decision), dependencies
@@ -101,4 +108,19 @@ class Routes:
         return Lookup(address, port, protocol, caller_sandbox=own, target=target, virtual=is_virtual, gateways=gateways)
 
     def decide(self, caller: Caller, destination: Lookup, access: Access | None = None) -> Decision:
-        return route(caller, destination, access or self._table.policy.access())
+        return self._decide(caller, destination, access)[0]
+
+    def _decide(
+        self, caller: Caller, destination: Lookup, access: Access | None, name: str = ""
+    ) -> tuple[Decision, NameDependency | None]:
+        """Decide, with the destination's DNS names if an allow list or a rule may depend on them."""
+        access = access or self._table.policy.access()
+        if destination.is_vip or not (caller.restriction or has_domains(access)):
+            return route(caller, destination, access), None
+        found = self.names.find(caller.program, destination.address)
+        decision = route(caller, destination._replace(names=(name, *found.names) if name else found.names), access)
+        if isinstance(decision, GoOutside):
+            dependency = found.dependency(decision.names, is_final=not (decision.unenforced or has_domains(access)))
+            self.names.use(dependency)
+            return decision, dependency
+        return decision, found.dependency((), is_final=False)

@@ -14,7 +14,7 @@ import struct
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
-from functools import partial
+from functools import cached_property, partial
 from typing import Any, Final
 
 import lmdb
@@ -30,6 +30,7 @@ from appswitch.table.claims import Claims, one_of_each_host, visible_rows
 from appswitch.table.cluster_ips import ClusterIps
 from appswitch.table.codec import decode_service, host_id, pack, read_service, service_key, unpack, vip_of_key
 from appswitch.table.denials import Denials
+from appswitch.table.grants import Grants
 from appswitch.table.instance_states import Marks
 from appswitch.table.own_ports import OwnPorts
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
@@ -117,7 +118,14 @@ class Table:
         self.reservations = ReservationTable(storage)
         self.own_ports = OwnPorts(storage)
 
+    @cached_property
+    def grants(self) -> Grants:
+        """The addresses that programs got for outside names, opened at first use. Raises OSError if that fails."""
+        return Grants(self.directory)
+
     def close(self) -> None:
+        if "grants" in vars(self):
+            self.grants.close()
         self._storage.close()
         self._notify_router.close()
 

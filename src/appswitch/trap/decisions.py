@@ -40,21 +40,22 @@ class Decisions:
 
         An entry outlives a table version if none of the `addresses` that it depends on has changed since: `generation`
         returns the version of an address's last change. Unless `virtual` is None, the entry also depends on whether the
-        destination still counts as a virtual IP.
+        destination still counts as a virtual IP. Unless `names` is None, it depends on the destination's DNS names.
         """
         version = self._table.version()
         key = (program.number, destination, port)
         if (cached := self._known.get(key)) is not None:
             valid_at_version, decision, dependencies = cached
-            addresses, virtual = dependencies
-            if virtual is None or virtual == (destination in self._routes.virtual):
+            addresses, virtual, names = dependencies
+            has_same_names = names is None or self._routes.names.use(names)
+            if has_same_names and (virtual is None or virtual == (destination in self._routes.virtual)):
                 if valid_at_version == version:
                     return decision
                 if addresses is not None and max(map(self._table.generation, addresses)) <= valid_at_version:
                     self._known[key] = version, decision, dependencies
                     return decision
         container = None if program.engine is None else program.engine.container
-        caller = Caller(program.identity, program.options.egress, container)
+        caller = Caller(program.identity, program.options.egress, container, program.number, program.restriction)
         decision, dependencies = self._routes.connect(caller, destination, port)
         if len(self._known) >= _MAX_DECISIONS:
             self._known.clear()

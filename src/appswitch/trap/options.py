@@ -68,6 +68,11 @@ class ProgramOptions:
     egress_allow: str = ""
     egress_audit: bool = False
 
+    @property
+    def is_confined(self) -> bool:
+        """Whether it has an allow list that is enforced."""
+        return bool(self.egress_allow) and not self.egress_audit
+
     def linked(self, name: str) -> str:
         """Return the name that an alias stands for in this program, or the name itself."""
         return self.link.get(name, name)

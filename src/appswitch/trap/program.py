@@ -18,6 +18,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.view import View, release, view
 from appswitch.model.identity import Identity
+from appswitch.model.routing import granting
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.epolls import Epolls
 from appswitch.trap.generators import Generator
@@ -98,6 +99,7 @@ class TrappedProgram:
         self.number = number
         self.identity = identity
         self.options = options
+        self.restriction = granting.restriction(options.egress_allow, options.egress_audit)
         self.generator = generator
         self.diag = socket(fileno=diag)
         self.acceptors: dict[tuple[int, bool], socket] = {}

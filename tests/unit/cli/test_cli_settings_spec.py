@@ -44,7 +44,7 @@ def collect(flags, **environ):
 
 def test_settings_are_stored_under_the_released_keys():
     settings = startup.standalone(collect(FLAGS), RunDir("/nonexistent/run"), 1000)
-    assert json.loads(json.dumps(settings.document())) == STATE | {"transport": "auto"}
+    assert json.loads(json.dumps(settings.document())) == STATE | {"transport": "auto", "dns_forward": "all"}
     assert Settings.of(STATE).comparable() == settings.comparable()
 
 

@@ -1,36 +1,18 @@
-"""Decides whether a program's allow list permits an outside address, given the names that it has resolved to it.
-
-A *grant* says that the host's resolvers gave a program an address for a name. Whoever controls a name chooses its
-addresses, so a name grants only some of them.
-"""
+"""Decides whether a program's allow list permits an outside address, given the names that it has resolved to it."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
-from ipaddress import IPv4Network, ip_network
+from functools import lru_cache
 from typing import NamedTuple
 
-from appswitch.model.address import MAPPED, show, unpack
+from appswitch.model.address import show, unpack
 from appswitch.model.allow_list import AllowList, NameMatch
-from appswitch.model.identity import vip_behind
+from appswitch.model.domains import may_stand_for
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.results import Deny
 
 NOT_LISTED = "not in the allow list"
-
-
-def _spans(*texts: str) -> list[tuple[bytes, bytes]]:
-    networks = [(MAPPED if isinstance(each, IPv4Network) else b"", each) for each in map(ip_network, texts)]
-    return [(prefix + each[0].packed, prefix + each[-1].packed) for prefix, each in networks]
-
-
-#: Unspecified, loopback, link-local, multicast and reserved addresses. The last include the tunnel's default range.
-_NEVER = _spans("0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/96", "fe80::/10", "ff00::/8")
-#: RFC 1918, shared address space (RFC 6598), protocol assignments, unique and site-local IPv6, and local NAT64.
-_PRIVATE = _spans("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "192.0.0.0/24")
-_PRIVATE += _spans("fc00::/7", "fec0::/10", "64:ff9b:1::/48")
-#: The prefixes of IPv6 addresses that lead to the IPv4 address after them: NAT64 (RFC 6052) and 6to4 (RFC 3056).
-_TRANSLATED = bytes.fromhex("0064ff9b") + bytes(8), b"\x20\x02"
 
 
 class Restriction(NamedTuple):
@@ -40,36 +22,32 @@ class Restriction(NamedTuple):
     audit: bool = False
 
 
-def required_match(address: bytes) -> NameMatch | None:
-    """Return how a name must be listed to grant this address, or None if no name can."""
-    for prefix in _TRANSLATED:
-        if address.startswith(prefix):
-            address = MAPPED + address[len(prefix) : len(prefix) + 4]
-    if vip_behind(address) != address or any(first <= address <= last for first, last in _NEVER):
-        return None
-    return NameMatch.EXACT if any(first <= address <= last for first, last in _PRIVATE) else NameMatch.WILDCARD
+#: Programs that start with the same list, as the parts of an application do, share one matcher.
+@lru_cache(maxsize=4)
+def restriction(egress_allow: str, egress_audit: bool) -> Restriction | None:
+    """Return the restriction for a program's stored options, or None if it has no list."""
+    return Restriction(AllowList(egress_allow), egress_audit) if egress_allow else None
 
 
-def check(allowed: AllowList, address: bytes, port: int, names: Sequence[str], *, is_own: bool = False) -> str | Deny:
+def check(allowed: AllowList, address: bytes, port: int, names: Sequence[str]) -> str | Deny:
     """Return the name that allows a destination, "" if its address is listed, or else the denial.
 
-    `names` has the most recently used first. `is_own` means that the address is in a range of AppSwitch.
+    `names` has the most recently used first. The port of a ping is 0.
     """
     if allowed.has_address(address, port):
         return ""
-    required = None if is_own else required_match(address)
-    for name in names if required else ():
-        if required and allowed.match_name(name, port) >= required:
-            return name
     name, reason = names[0] if names else "", NOT_LISTED
-    if name and required is None:
-        reason += ", and no name grants a local address or one of AppSwitch's"
-    elif name and allowed.match_name(name, port):
-        reason += ", and a wildcard does not grant a private address"
-    target = f"{name}:{port}" if name and required else show(address, port)
-    if not port:  # a ping
-        target = name if name and required else unpack(address)
-    return Deny(denial_rule(target, reason), OUTSIDE, outside=True, name=name)
+    entry = show(address, port) if port else unpack(address)
+    if name and not may_stand_for(address, exact=True):
+        reason += ", and no name grants a local or reserved address"
+    elif name:
+        required = NameMatch.WILDCARD if may_stand_for(address, exact=False) else NameMatch.EXACT
+        if granting := next((each for each in names if allowed.match_name(each, port) >= required), None):
+            return granting
+        entry = f"{name}:{port}" if port else name
+        if allowed.match_name(name, port):
+            reason += ", and a wildcard does not grant a private address"
+    return Deny(denial_rule(entry, reason), OUTSIDE, outside=True, name=name)
 
 
 def denial_rule(entry: str, reason: str = NOT_LISTED) -> str:

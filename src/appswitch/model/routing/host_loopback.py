@@ -52,6 +52,7 @@ def decide(
         return HostRoute(Refuse(reason), is_notable=allowed != host_ports.ALL)
     if to.binder or not is_allowed:
         return None if to.listener == NOBODY else _explain(caller, allowed, to, also_refused)
+    caller = caller._replace(restriction=None)  # host ports are a list of their own
     is_by_gateway = caller.egress == "gateway"
     decision = _NOT_BY_GATEWAY if is_by_gateway else route(caller, Lookup(to.address, to.port, TCP), access)
     # A client that waits for a server of its own expects a refusal, and not EACCES.

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import errno
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import ClassVar
 
 from appswitch.model.policy.groups import Verdict
@@ -37,6 +37,10 @@ class GoOutside:
 
     client: Party
     verdict: Verdict
+    #: The DNS names by which the program's allow list and the policy allow the address.
+    names: tuple[str, ...] = field(default=(), kw_only=True)
+    #: The denial that an audited allow list has not enforced.
+    unenforced: Deny | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,6 +75,8 @@ class Deny:
     line: int = 0
     #: True if the destination is an outside address, not a service in the table.
     outside: bool = False
+    #: The DNS name by which the program has found the outside address, if known.
+    name: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -16,10 +16,12 @@ from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.flow import NO_OWNER
 from appswitch.model.gateway import ALL_DRAINED, NO_EGRESS_GATEWAY
 from appswitch.model.identity import Identity
-from appswitch.model.policy.party import outsider
-from appswitch.model.policy.verdict import Access
+from appswitch.model.policy.by_name import has_domains
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.verdict import Access, decide
 from appswitch.model.reservation import refusal_reason
-from appswitch.model.routing import balance
+from appswitch.model.routing import balance, granting
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import resolve
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
@@ -31,11 +33,13 @@ _NO_OWNER = Refuse(NO_OWNER, errno.EHOSTUNREACH)
 
 
 class Caller(NamedTuple):
-    """The program that connects. `egress` is its setting of `--egress`."""
+    """The program that connects. `egress` is its setting of `--egress`, and `program` its number if it has one."""
 
     identity: Identity
     egress: str = "allow"
     container: Container | None = None
+    program: int = 0
+    restriction: granting.Restriction | None = None
 
 
 class Lookup(NamedTuple):
@@ -57,6 +61,8 @@ class Lookup(NamedTuple):
     gateways: Sequence[Service] = ()
     #: The host of a secure cluster for which the address stays reserved, if any.
     reserved_for: str = ""
+    #: The DNS names that the address has for the caller, the most recently used first, if a rule may depend on them.
+    names: tuple[str, ...] = ()
 
 
 def route(caller: Caller, to: Lookup, access: Access) -> Decision:
@@ -85,15 +91,34 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     if to.virtual and not by_engine:
         return _NO_OWNER
     client = access.party(caller.identity)
-    verdict = access.verdict(client, outsider(to.address), to.port, to.protocol)
+    verdict, ruled_name = _policy_verdict(client, to, access)
     if not verdict.allowed:
-        return Deny(verdict.rule, OUTSIDE, verdict.line, outside=True)
+        return Deny(verdict.rule, OUTSIDE, verdict.line, outside=True, name=ruled_name or next(iter(to.names), ""))
     if to.protocol == UDP and is_multicast(to.address):
         return _NO_OWNER
+    listed: str | Deny = ""
+    if caller.restriction is not None:
+        listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names)
+        if isinstance(listed, Deny) and not caller.restriction.audit:
+            return listed
+    names = tuple(name for name in (listed, ruled_name) if name and isinstance(name, str))
+    unenforced = listed if isinstance(listed, Deny) else None
     if by_engine:
-        return ByEngine(client, verdict)
+        return ByEngine(client, verdict, names=names, unenforced=unenforced)
     if caller.egress != "gateway":
-        return Direct(client, verdict)
+        return Direct(client, verdict, names=names, unenforced=unenforced)
     if usable := balance.usable(to.gateways):
-        return ByGateway(client, verdict, usable)
+        return ByGateway(client, verdict, usable, names=names, unenforced=unenforced)
     return Refuse(ALL_DRAINED, errno.ENETUNREACH) if to.gateways else NO_GATEWAY
+
+
+def _policy_verdict(client: Party, to: Lookup, access: Access) -> tuple[Verdict, str]:
+    """Return the policy's verdict on an outside address, and the name that has decided it, if any."""
+
+    def verdict_for(*names: str) -> Verdict:  # not cached, as an address may have many names
+        return decide(access.policy, client, outsider(to.address, names), to.port, to.protocol)
+
+    plain = access.verdict(client, outsider(to.address), to.port, to.protocol)
+    if not has_domains(access) or (verdict := verdict_for(*to.names)) == plain:
+        return plain, ""
+    return verdict, next((name for name in to.names if verdict_for(name) == verdict), "")

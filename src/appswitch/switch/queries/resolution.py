@@ -20,7 +20,7 @@ from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
 from appswitch.model.reservation import NOWHERE, Reservation, refusal_reason
-from appswitch.model.routing import balance, cluster_ip, host_loopback
+from appswitch.model.routing import balance, cluster_ip, granting, host_loopback
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import Caller
@@ -161,7 +161,10 @@ def _resolve_port(
     port: int,
 ) -> Row:
     """Return the row for one port. `live` has the cookies of the local listeners that are still open."""
-    caller = Caller(client, entry.options.egress, entry.container) if entry else Caller(client)
+    caller = Caller(client)
+    if entry is not None:
+        restriction = granting.restriction(entry.options.egress_allow, entry.options.egress_audit)
+        caller = Caller(client, entry.options.egress, entry.container, entry.number, restriction)
     routes, access = Routes(table, str(view.network), EgressGateways(table).all), _access(table)
 
     def is_live(row: Service) -> bool:

@@ -163,6 +163,12 @@ class SwitchSpec(Spec):
     egress = Setting(
         "--egress RULE", "default of `run --egress`: allow, gateway or deny", parsers.one_of(*EGRESS), ALLOW
     )
+    dns_forward = Setting(
+        "--dns-forward NAMES",
+        "outside names that programs may look up: all, or only those allowed by their --egress and the policy",
+        parsers.one_of("all", "allowed"),
+        "all",
+    )
     transport = Setting(
         "--transport KIND", "default of `run --transport`: auto, tcp or unix", parsers.one_of(*TRANSPORTS), AUTO
     )

@@ -23,6 +23,8 @@ def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
         links=list(entry.options.link.items()),
         identity=entry.identity,
         egress=entry.options.egress,
+        egress_allow=entry.options.egress_allow,
+        egress_audit=entry.options.egress_audit,
         balance=entry.options.balance,
         weight=entry.options.weight,
         since=entry.since,

@@ -66,6 +66,7 @@ class Roles:
             run_dir=self._run_dir.path,
             upstreams=list(self._settings.upstreams) or None,
             stats=Counters(f"{self._run_dir.stats}/relay"),
+            filters_all=self._settings.dns_forward == "allowed",
         ).run()
 
     def _run_router(self, channel: socket.socket) -> NoReturn:

@@ -42,6 +42,7 @@ class GatewayConnect(GatewayDialer):
         # The dialer takes each gateway as a `row`: an instance of a service at the destination's address.
         super().__init__(worker.hosts, [replace(row, vip=destination, port=port) for row in gateways])
         self._connect, self._worker, self._flow, self._flow_started_at = connect, worker, flow, started_at
+        self._names = decision.names
         self._sock: _socket.socket | None = None
         self._handle, self._header_sent = 0, False
         self._timer = Timer(self._worker.events, self._resume)
@@ -130,7 +131,8 @@ class GatewayConnect(GatewayDialer):
         `policy apply --cut`, which closes denied connections, cannot find a socket that no program has yet.
         """
         access, (destination, port) = self._worker.table.policy.access(), self._connect.end.peer
-        verdict = access.verdict(access.party(self._connect.program.identity), outsider(destination), port, TCP)
+        server = outsider(destination, self._names)
+        verdict = access.verdict(access.party(self._connect.program.identity), server, port, TCP)
         if not verdict.allowed:
             self._deny(verdict.rule)
         return 0 if verdict.allowed else errno.EACCES

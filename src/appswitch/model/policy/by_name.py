@@ -1,0 +1,73 @@
+"""Decides what a policy says about outside names and addresses when only one of the two is known."""
+
+from __future__ import annotations
+
+from functools import lru_cache
+
+from appswitch.model.domains import WILDCARD
+from appswitch.model.policy.groups import Verdict
+from appswitch.model.policy.party import Party, outsider
+from appswitch.model.policy.rules import DENY, EVERYBODY, Rule
+from appswitch.model.policy.verdict import Access
+
+
+def has_domains(access: Access) -> bool:
+    return access.policy is not None and access.policy.rules.has_domains
+
+
+def is_named(access: Access, name: str) -> bool:
+    """Return whether any rule's `domain` matches the name."""
+    return access.policy is not None and any(access.policy.rules.naming(name))
+
+
+def may_resolve(access: Access, client: Party, name: str) -> bool:
+    """Return whether the policy lets a client reach a name at some port. Rules for addresses say nothing about it."""
+    if (policy := access.policy) is None:
+        return True
+    if policy.owners.refusal(client):
+        return False
+    named = (rule for rule in policy.rules.naming(name) if _selects(rule, client))
+    for rule in sorted((*named, *_rules_for_all_outside(access, client)), key=lambda rule: rule.line):
+        if rule.action != DENY:
+            return True
+        if not (rule.ports or rule.protocol or rule.server.networks):
+            return False
+    return policy.default != DENY
+
+
+def verdict_for_any_name(access: Access, client: Party, address: bytes, port: int, protocol: int) -> Verdict:
+    """Return an allowing verdict if some name of the address would get one, or else the verdict without a name.
+
+    An egress gateway decides so, because only the client's host knows which names the client has resolved.
+    """
+    verdict = access.verdict(client, outsider(address), port, protocol)
+    if verdict.allowed or not has_domains(access):
+        return verdict
+    for name in _example_names(access, client, port, protocol):
+        if (with_name := access.verdict(client, outsider(address, (name,)), port, protocol)).allowed:
+            return with_name
+    return verdict
+
+
+def _selects(rule: Rule, client: Party) -> bool:
+    return rule.client.matches(client, unknown=rule.action == DENY)
+
+
+@lru_cache(maxsize=256)
+def _rules_for_all_outside(access: Access, client: Party) -> list[Rule]:
+    """Return a client's rules that select outside servers by neither name nor address."""
+    assert access.policy is not None
+    rules = (rule for rule in access.policy.rules if not (rule.server.domains or rule.server.networks))
+    return [rule for rule in rules if rule.server.matches(outsider(b""), unknown=False) and _selects(rule, client)]
+
+
+@lru_cache(maxsize=256)
+def _example_names(access: Access, client: Party, port: int, protocol: int) -> list[str]:
+    """Return a name for each pattern that is allowed to the client. No narrower pattern matches a wildcard's."""
+    assert access.policy is not None
+    return [
+        pattern.replace(WILDCARD, "?.")
+        for rule in access.policy.rules
+        if rule.action != DENY and rule._replace(server=EVERYBODY).matches(client, client, port, protocol)
+        for pattern in rule.server.domains
+    ]
