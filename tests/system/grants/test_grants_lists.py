@@ -21,7 +21,7 @@ from system.grants.world import (
 NXDOMAIN = 3
 
 
-@pytest.mark.parametrize("generator", ["seccomp", pytest.param("ptrace", marks=pytest.mark.slow)])
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
 def test_a_program_reaches_its_names_and_nothing_else(internet, client_on, generator):
     entries = "git.test:7", "six.test:7", "*.site.test:7", "shared.test:8", "203.0.113.0/24:7"
     client = client_on(internet[0], *entries, name=generator, options=["--generator", generator])
@@ -58,10 +58,8 @@ def test_no_other_query_leaves(internet, client_on):
         assert client("[rcode('evil.test', qtype=each) for each in (2, 15, 16, 33, 65, 255)]") == [NXDOMAIN] * 6
         assert client("rcode('version.bind', qtype=16, qclass=3)") == NXDOMAIN
         assert client("[rcode(each) for each in ([], ['a.site', 'test'], '1.2.0.192.in-addr.arpa')]") == [NXDOMAIN] * 3
-        client(
-            "for group in (('224.0.0.251', 5353), ('224.0.0.252', 5355)):\n"
-            "    socket.socket(type=socket.SOCK_DGRAM).sendto(question(['evil', 'local']), group)"
-        )
+        for multicast in (("224.0.0.251", 5353), ("224.0.0.252", 5355)):  # mDNS and LLMNR
+            client.errno(f"socket.socket(type=socket.SOCK_DGRAM).sendto(question(['evil', 'local']), {multicast})")
         assert client("reach('secret')") == UNKNOWN  # also with the search domain
         assert (destinations(packets()), internet.asked) == (set(), [])
         # A listed name is resolved by the host's resolver, whichever server the program asks.
@@ -81,7 +79,7 @@ def test_a_name_does_not_lead_into_the_local_network(internet, client_on):
 def test_only_the_hosts_own_file_grants(internet, client_on):
     host = internet[0]
     client = client_on(host, "filed.test")
-    client(f"open('/etc/hosts', 'a').write('{EVIL} filed.test\\n')")  # its own copy
+    client(f"os.write(os.open('{host.run_dir}/stats/hosts', os.O_WRONLY), b'{EVIL} filed.test\\n')")  # its own copy
     assert client(f"[reach('filed.test'), reach({LISTED!r})]") == [DENIED, DENIED]
     host.hosts_file.write_text(f"127.0.0.1 localhost\n{LISTED} other.test Filed.Test. # evil.test\n")
     assert client(f"reach({LISTED!r})") == OPEN

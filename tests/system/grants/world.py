@@ -7,15 +7,8 @@ import pytest
 from support import modes
 from support.internet import Internet
 
-GIT4, GIT6, CDN, EVIL, PRIVATE, LISTED = (
-    "192.0.2.1",
-    "2001:db8::1",
-    "192.0.2.2",
-    "192.0.2.66",
-    "10.9.0.1",
-    "203.0.113.9",
-)
-LINK_LOCAL, OTHER_DNS = "169.254.7.7", "198.51.100.54"
+GIT4, GIT6, CDN, EVIL, LISTED = "192.0.2.1", "2001:db8::1", "192.0.2.2", "192.0.2.66", "203.0.113.9"
+PRIVATE, LINK_LOCAL, OTHER_DNS = "10.9.0.1", "169.254.7.7", "198.51.100.54"
 RECORDS = {
     "git.test": [GIT4, GIT6],
     "six.test": [GIT6],
