@@ -5,7 +5,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-app bench-health bench-flows bench-generators sim sim-signing clean
+  bench-allow-list bench-app bench-health bench-flows bench-generators sim sim-signing clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -54,7 +54,7 @@ In depth   make compat | suites | differential       Compare with native sockets
            make kernels | pythons | oldest           Try other kernels, interpreters and libraries
 Measure    make bench WHAT=host     Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app
-             as root: cluster secure gateway containers kubernetes kernel health approaches
+             as root: cluster secure gateway containers kubernetes kernel health approaches allow-list
            make sim | sim-signing   Simulate up to 5,000 hosts
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages       Install them on bare Debian 12 and 13 (root)
@@ -284,7 +284,8 @@ fuzz-traps: core
 	@PYTHONPATH=tests $(VENV_PYTHON) tests/system/hostile/fuzz.py $(FUZZ_SECONDS)
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
-BENCHMARKS := host udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches
+BENCHMARKS := host udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
+  allow-list
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
@@ -338,6 +339,10 @@ bench-kernel: bpf
 # Measure what the number of rules costs a connect.
 bench-policy: core
 	@$(VENV_PYTHON) -m bench.policy $(BENCH_ARGS)
+
+# Measure a connect under a long allow list after many lookups (as root).
+bench-allow-list: core
+	@$(VENV_PYTHON) -m bench.allow_list $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core

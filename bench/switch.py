@@ -27,13 +27,14 @@ def command() -> str:
 class Switch:
     """A switch with a private run directory, running inside `with`. `cpu` pins all its processes to one CPU.
 
-    `without` names the features to disable (APPSWITCH_WITHOUT).
+    `without` names the features to disable (APPSWITCH_WITHOUT), and `options` are those of `up`.
     """
 
     procs: Procs
     run_dir: Path
     cpu: int | None = None
     without: str = ""
+    options: Sequence[str] = ()
     _start_times: dict[int, int] = field(default_factory=dict)
 
     @property
@@ -43,7 +44,7 @@ class Switch:
 
     def __enter__(self) -> Switch:
         log = self.run_dir.with_suffix(".log")
-        up = self.procs.spawn([command(), "up"], out=log, err=log, env=self.env, cpu=self.cpu)
+        up = self.procs.spawn([command(), "up", *self.options], out=log, err=log, env=self.env, cpu=self.cpu)
 
         def ready() -> bool:
             if up.poll():
