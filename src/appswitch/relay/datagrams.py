@@ -82,7 +82,7 @@ class UdpRouter:
         self._random = random.Random()
 
         self._watchers = ExitStack()
-        self._watch(CUT, lambda: policy_changes.drop_forbidden(table, self._flows))
+        self._watch(CUT, lambda: policy_changes.drop_forbidden(table, self._flows, self._routes.names))
         self._watch(CHECK, lambda: self._update_health(*self._programs.values()))
         self._watch(sandboxes.KIND, lambda: self._sandboxes.update_all())
         for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED):
@@ -242,10 +242,11 @@ class UdpRouter:
             self._remote.resume(first_datagram(details[0]), details[1], time.monotonic())
         elif origin == BY_ENGINE:
             self._engine_ports.resume(program, *details[:3])
-        elif origin == BY_PROGRAM and (packet := packets.datagram_packet(sent := FourTuple.of_key(details))):
-            key = sent.key()
-            if key not in self._flows.hops(program.id) and self._is_open(program.id, key):
-                self._begin(program, replace(packet, is_resumed=True), key, time.monotonic())
+        elif origin == BY_PROGRAM:
+            key, names = (details, ()) if isinstance(details, bytes) else details
+            packet = packets.datagram_packet(FourTuple.of_key(key))
+            if packet and key not in self._flows.hops(program.id) and self._is_open(program.id, key):
+                self._begin(program, replace(packet, is_resumed=True), key, time.monotonic(), tuple(names))
 
     def _save(self, program: RelayProgram, key: bytes, hop: Hop) -> None:
         """Save a conversation for the next relay process, if this program has begun it and was not denied."""
@@ -258,7 +259,10 @@ class UdpRouter:
             port = to.source_port
         else:
             port = hop.rewrite.source_port if hop.rewrite else 0
-        self.saved.save(hop.flow, BY_PROGRAM, program.id, key, port, key)
+        # The DNS names that have allowed it are saved too, as their grants may be evicted while it is open.
+        server = hop.flow.parties and hop.flow.parties.server
+        names = server.domains if isinstance(server, Party) else ()
+        self.saved.save(hop.flow, BY_PROGRAM, program.id, key, port, (key, names) if names else key)
 
     # ---- Packets from programs ----
 
@@ -341,12 +345,16 @@ class UdpRouter:
 
     # ---- Routing new conversations ----
 
-    def _begin(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
-        if (hop := self._route(program, packet, key, now)) is not None:
+    def _begin(
+        self, program: RelayProgram, packet: Packet, key: bytes, now: float, names: tuple[str, ...] = ()
+    ) -> Hop | None:
+        if (hop := self._route(program, packet, key, now, names)) is not None:
             self._save(program, key, hop)
         return hop
 
-    def _route(self, program: RelayProgram, packet: Packet, key: bytes, now: float) -> Hop | None:
+    def _route(
+        self, program: RelayProgram, packet: Packet, key: bytes, now: float, names: tuple[str, ...]
+    ) -> Hop | None:
         """Route a new conversation. Return None if the datagram was refused, or waits for another host's answer."""
         identity = program.identity
         assert identity is not None
@@ -383,7 +391,7 @@ class UdpRouter:
         lookup = self._routes.lookup(caller, destination, port, UDP, rows, known=known)
         if lookup.target is not None:  # an address that a container engine assigned
             return self._sandboxes.begin(program, packet, lookup, now)
-        decision = self._routes.decide(caller, lookup)
+        decision = self._routes.decide(caller, lookup._replace(names=names) if names else lookup)
         self.outcomes.audit_decision(decision, program.id, (destination, port))
         if isinstance(decision, Reach):  # the instances that the program may use
             instances = [row for row in decision.instances if pinned and pinned.owns(row)] or decision.instances

@@ -44,6 +44,13 @@ def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
     return all(table.cluster_ips.get(address, _DNS_PORT) is not None for address in others)
 
 
+def needs_grant(table: Table, asker: RelayProgram, name: str) -> bool:
+    """Return whether the host's resolvers must answer for a name, in place of a container's that is not trusted."""
+    if asker.restriction is not None and (not asker.engine_first or asker.restriction.allowed.match_name(name)):
+        return True
+    return by_name.is_named(table.policy.access(), name)
+
+
 class DnsGrants:
     def __init__(self, table: Table) -> None:
         self._table, self._log_limiter = table, LogLimiter()

@@ -16,9 +16,8 @@ from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import ANY, pack, unpack
 from appswitch.model.identity import Identity, vip_behind
-from appswitch.model.policy import by_name
 from appswitch.relay.dns_filter import DnsFilter
-from appswitch.relay.dns_grants import DnsGrants, is_trusted
+from appswitch.relay.dns_grants import DnsGrants, is_trusted, needs_grant
 from appswitch.relay.dns_recording import DnsRecording
 from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
@@ -174,7 +173,7 @@ class DnsQueries:
         granting = partial(self._grants.grant_and_deliver, program_id, name, query, deliver)
         if asker is None or is_trusted(self._table, asker, server):
             self._resolvers.submit(query, program_id, asker, over_tcp, granting, server)
-        elif asker.restriction is not None or by_name.is_named(self._table.policy.access(), name):
+        elif needs_grant(self._table, asker, name):
             self._resolvers.submit_to_host(query, asker, over_tcp, granting)
         else:
             self._resolvers.submit(query, program_id, asker, over_tcp, deliver, server)

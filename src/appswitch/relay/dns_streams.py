@@ -18,6 +18,7 @@ from contextlib import suppress
 
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
+from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.timers import Timer
 from appswitch.model.address import pack
 
@@ -73,9 +74,17 @@ class DnsStreams:
         elif uid != os.geteuid():
             log.warning("connection to %s closed: it is another user's", self._path)
             sock.close()
+        elif _namespace(sock) != _namespace(self._listener):  # a program could claim to be another
+            log.warning("connection to %s closed: it comes from a program, not from a worker", self._path)
+            sock.close()
         else:
             sock.setblocking(False)
             self._open.add(_Handover(self, sock))
+
+
+def _namespace(sock: socket.socket) -> bytes:
+    """Return the ID of a socket's network namespace. An accepted Unix socket is in that of its client's."""
+    return sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
 
 
 def _listen(path: str) -> socket.socket:

@@ -5,27 +5,31 @@ A flow's `parties` are its client, server and port. They are None if only the se
 
 from __future__ import annotations
 
+from contextlib import suppress
+
 from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Tags
+from appswitch.model.policy.by_name import has_domains
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import UDP
 from appswitch.relay.conntrack import FlowTable, UdpFlow
 from appswitch.relay.peer_relays import RemotePeer
 from appswitch.relay.program import RelayProgram
+from appswitch.table.outside_names import OutsideNames
 from appswitch.table.store import Table
 
 
-def drop_forbidden(table: Table, flows: FlowTable) -> None:
+def drop_forbidden(table: Table, flows: FlowTable, names: OutsideNames) -> None:
     """Drop the conversations that the current policy forbids, for `policy apply --cut`."""
     access = table.policy.access()
     for flow in flows.all():
-        if not _may_stay(table, access, flow):
+        if not _may_stay(table, access, flow, names):
             flows.drop(flow)
 
 
-def _may_stay(table: Table, access: Access, flow: UdpFlow) -> bool:
+def _may_stay(table: Table, access: Access, flow: UdpFlow, names: OutsideNames) -> bool:
     remote = flow.peer if isinstance(flow.peer, RemotePeer) else None
     # If the server is not in the service table, only its host knows its tags. If that host's copy of the client's tags
     # is outdated, neither can decide: the conversation is dropped, and its next datagram rechecked.
@@ -38,6 +42,9 @@ def _may_stay(table: Table, access: Access, flow: UdpFlow) -> bool:
         if not remote.row or (row := table.service(remote.row)) is None:
             return other_host_decides
         server = access.party(row)
+    if isinstance(client, RelayProgram) and isinstance(server, Party) and server.outside and has_domains(access):
+        with suppress(OSError):  # the grants cannot be opened, so there are none
+            server = server._replace(domains=server.domains + names.find(client.id, server.address or b"").names)
     if isinstance(client, Sandbox):  # a container's networks may have changed too
         client = table.sandboxes.get(client.id, client.host) or client
     if isinstance(server, Sandbox):

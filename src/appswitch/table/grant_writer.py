@@ -10,7 +10,17 @@ from typing import Any
 
 import lmdb
 
-from appswitch.table.grants import PREFIX_SIZE, PROGRAM_SIZE, SLOTS, Grants, entries, program_prefix, stamp_position
+from appswitch.table.grants import (
+    EVICTED,
+    GRANTS,
+    PREFIX_SIZE,
+    PROGRAM_SIZE,
+    SLOTS,
+    Grants,
+    entries,
+    program_prefix,
+    stamp_position,
+)
 from appswitch.table.storage import translate_error
 
 #: The maximum number of grants of one program, and of one address of a program.
@@ -33,7 +43,7 @@ class GrantWriter:
         self._counts: Counter[bytes] = Counter()
         is_taken = bytearray(SLOTS)
         with self._grants.env.begin() as txn:
-            for key, slot in entries(txn, b""):
+            for key, slot in entries(txn, GRANTS):
                 self._counts[key[:PROGRAM_SIZE]] += 1
                 is_taken[slot] = True
         self._free = array("I", (slot for slot in reversed(range(SLOTS)) if not is_taken[slot]))
@@ -70,6 +80,7 @@ class GrantWriter:
     def _evict(self, txn: Any, prefix: bytes) -> None:
         grants = self._grants.by_last_use(txn, prefix)
         self._remove(txn, grants[: len(grants) // _EVICTED_SHARE or 1])
+        txn.put(EVICTED + prefix[:PROGRAM_SIZE], b"")
 
     def _remove(self, txn: Any, grants: Sequence[tuple[bytes, int]]) -> None:
         for key, slot in grants:
@@ -85,6 +96,7 @@ class GrantWriter:
         if (prefix := program_prefix(program)) in self._counts:
             with self._transaction() as txn:
                 self._remove(txn, list(entries(txn, prefix)))
+                txn.delete(EVICTED + prefix)
 
     def keep_only(self, programs: Container[int]) -> None:
         for program in [number for number in map(int.from_bytes, self._counts) if number not in programs]:

@@ -28,6 +28,8 @@ _BUCKETS = 8192
 _FILE = "grants-1"  # the number is the format version
 _MAP_SIZE, _LOCK_FILE_SIZE = 256 << 20, 40 << 10
 PROGRAM_SIZE, PREFIX_SIZE = 8, 24
+#: All grants' keys begin with GRANTS, as no program's number is that large. EVICTED precedes a program's prefix.
+GRANTS, EVICTED = b"\0", b"e"
 
 
 class Stamp(NamedTuple):
@@ -73,6 +75,11 @@ class Grants:
         with self.env.begin() as txn:
             grants = self.by_last_use(txn, prefix)
         return Granted({key[PREFIX_SIZE:].decode(): slot for key, slot in reversed(grants)}, changes, removals)
+
+    def has_evicted(self, program: int) -> bool:
+        """Return whether the program has lost any grant."""
+        with self.env.begin() as txn:
+            return txn.get(EVICTED + program_prefix(program)) is not None
 
     def by_last_use(self, txn: Any, prefix: bytes) -> list[tuple[bytes, int]]:
         """Return the keys with this prefix and their slots, the least recently used first."""

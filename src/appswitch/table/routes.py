@@ -82,7 +82,7 @@ class Routes:
             listeners, _ = table.lookup(sandbox.vip, port, client=client)
             listeners = [listener for listener in filter(is_live, listeners) if table.sandboxes.owns(sandbox, listener)]
             destination = destination._replace(rows=listeners)
-        decision, by_names = self._decide(caller, destination, access, name)
+        decision, by_names = self._decide(caller, destination._replace(names=(name,) if name else ()), access)
         # Changes of gateways are not recorded under any address.
         dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual, by_names)
         may_be_cluster_ip = sandbox is None and cluster_ip.applies_to(destination.caller_sandbox)
@@ -111,14 +111,14 @@ class Routes:
         return self._decide(caller, destination, access)[0]
 
     def _decide(
-        self, caller: Caller, destination: Lookup, access: Access | None, name: str = ""
+        self, caller: Caller, destination: Lookup, access: Access | None
     ) -> tuple[Decision, NameDependency | None]:
-        """Decide, with the destination's DNS names if an allow list or a rule may depend on them."""
+        """Decide, with the destination's DNS names if a list or a rule may depend on them. Those that it has stay."""
         access = access or self._table.policy.access()
         if destination.is_vip or not (caller.restriction or has_domains(access)):
             return route(caller, destination, access), None
         found = self.names.find(caller.program, destination.address)
-        decision = route(caller, destination._replace(names=(name, *found.names) if name else found.names), access)
+        decision = route(caller, destination._replace(names=destination.names + found.names), access)
         if isinstance(decision, GoOutside):
             dependency = found.dependency(decision.names, is_final=not (decision.unenforced or has_domains(access)))
             self.names.use(dependency)

@@ -57,6 +57,12 @@ def question(labels, qtype=1, qclass=1):
     name = b"".join(bytes([len(label)]) + label.encode() for label in labels)
     return struct.pack("!6H", 1, 0x100, 1, 0, 0, 0) + name + struct.pack("!BHH", 0, qtype, qclass)
 
+def look_up_all(names):
+    with connected("127.0.0.1", 53) as sock, sock.makefile("rb") as answers:
+        sock.sendall(b"".join(struct.pack("!H", len(query)) + query for query in map(question, names)))
+        for _ in names:
+            assert answers.read(int.from_bytes(answers.read(2), "big"))[3] & 15 == 0
+
 def rcode(name, server="127.0.0.1", tcp=False, qtype=1, qclass=1):
     query = question(name.split(".") if isinstance(name, str) else name, qtype, qclass)
     with connected(server, 53, socket.SOCK_STREAM if tcp else socket.SOCK_DGRAM) as sock:

@@ -36,6 +36,7 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
         if sources and "dns" not in sources[1].split():
             fix = f"add dns to hosts in {_NSSWITCH}"
             yield Finding(PROBLEM, "programs do not use DNS, so names do not resolve", fix)
+    yield _forwarding(facts)
     text = ""
     try:
         text = Path(resolv_conf.HOST_PATH).read_text(errors="replace")
@@ -54,6 +55,18 @@ def resolver(facts: HostFacts) -> Iterator[Finding]:
         except OSError as error:
             problem = f"the DNS server {address[0]}, for outside names, does not answer ({error.strerror or error})"
             yield Finding(NOTE, problem, f"correct {'the setting resolver' if configured else resolv_conf.HOST_PATH}")
+
+
+def _forwarding(facts: HostFacts) -> Finding:
+    """Say which outside names programs may look up, according to the running switch or else the settings."""
+    status, settings = facts.status, facts.settings
+    is_filtered = status.get("dns_forward") == "allowed" if status else settings and settings.dns_forward == "allowed"
+    if is_filtered:
+        return Finding(OK, "programs can look up only the outside names that they may connect to")
+    text = "without --egress-allow, a program can look up any outside name, even with --egress deny or a policy"
+    if status.get("policy", {}).get("id") or (settings and settings.egress == "deny"):
+        return Finding(NOTE, text, "to keep such queries on this host, set dns-forward to allowed")
+    return Finding(OK, f"{text} (setting dns-forward)")
 
 
 def addresses(facts: HostFacts) -> Iterator[Finding]:

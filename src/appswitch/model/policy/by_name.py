@@ -41,12 +41,15 @@ def verdict_for_any_name(access: Access, client: Party, address: bytes, port: in
     An egress gateway decides so, because only the client's host knows which names the client has resolved.
     """
     verdict = access.verdict(client, outsider(address), port, protocol)
-    if verdict.allowed or not has_domains(access):
-        return verdict
-    for name in _example_names(access, client, port, protocol):
-        if (with_name := access.verdict(client, outsider(address, (name,)), port, protocol)).allowed:
-            return with_name
-    return verdict
+    server = None if verdict.allowed else allowed_by_name(access, client, address, port, protocol)
+    return verdict if server is None else access.verdict(client, server, port, protocol)
+
+
+def allowed_by_name(access: Access, client: Party, address: bytes, port: int, protocol: int) -> Party | None:
+    """Return the outside server with a name that would make the policy allow it, or None if there is no such name."""
+    names = _example_names(access, client, port, protocol) if has_domains(access) else ()
+    servers = (outsider(address, (name,)) for name in names)
+    return next((server for server in servers if access.verdict(client, server, port, protocol).allowed), None)
 
 
 def _selects(rule: Rule, client: Party) -> bool:

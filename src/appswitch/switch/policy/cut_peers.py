@@ -21,6 +21,7 @@ from typing import Any
 from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
 from appswitch.model.identity import link_local
+from appswitch.model.policy import by_name
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.verdict import remote_client
 from appswitch.model.routing.resolve import vip_and_destination
@@ -33,6 +34,7 @@ from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table import gateways
 from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, End
+from appswitch.table.outside_names import OutsideNames
 from appswitch.table.store import Table
 from appswitch.trap.options import GATEWAY
 
@@ -55,6 +57,7 @@ class PeerResolver:
         self, view: View, table: Table, entries: Mapping[int, ProgramEntry], open_sockets: Mapping[int, Address | None]
     ) -> None:
         self._view, self._table, self._entries, self._open_sockets = view, table, entries, open_sockets
+        self._names = OutsideNames(table)
         self._access, self._members = table.policy.access(), table.members()
         #: The names of the cluster's hosts by real IP address.
         self._hosts_at: dict[bytes, list[str]] = defaultdict(list)
@@ -114,10 +117,10 @@ class PeerResolver:
 
     def _by_virtual_ip(self, end: End, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
         """Return the possible peers of a connection that does not use a container engine's address."""
-        outside, vip = PeerCandidate(outsider(end.peer[0])), self._vip_for(end, end.peer[0])
+        vip = self._vip_for(end, end.peer[0])
         is_remote_client = end.kind == REMOTE and not end.server
         if end.kind in (INGRESS, EGRESS) or (is_remote_client and real_peer in self._egress_gateways):
-            return [outside]
+            return self._outside(end)
         hosts = self._possible_hosts(vip, real_peer) if end.kind == REMOTE else [_THIS_HOST]
         if thorough and len(hosts) > 1:
             hosts = [host for host in hosts if self._has_other_end(host, end, vip)] or hosts
@@ -126,8 +129,20 @@ class PeerResolver:
         may_use_gateway = is_remote_client and self._entries[end.program].options.egress == GATEWAY
         if may_use_gateway and not self._table.claims(vip) and ip_address(unpack(vip)) not in self._view.network:
             if real_peer is not None and is_loopback(real_peer[0]):
-                return [outside]  # it is connected to this host's gateway process, which forwards it outside
-            peers.append(outside)  # it may have used an egress gateway that has since moved or failed
+                return self._outside(end)  # it is connected to this host's gateway process, which forwards it outside
+            peers += self._outside(end)  # it may have used an egress gateway that has since moved or failed
+        return peers
+
+    def _outside(self, end: End) -> list[PeerCandidate]:
+        """Return an outside peer with the names that the program has for it, and with one that it may have had."""
+        address, port = end.peer
+        if end.server or not by_name.has_domains(self._access):
+            return [PeerCandidate(outsider(address))]
+        peers = [PeerCandidate(outsider(address, self._names.find(end.program, address).names))]
+        if self._table.grants.has_evicted(end.program):
+            client = self._access.party(self._entries[end.program].identity)
+            if server := by_name.allowed_by_name(self._access, client, address, port, TCP):
+                peers.append(PeerCandidate(server, "the name of the other address may have been forgotten"))
         return peers
 
     def _possible_hosts(self, vip: bytes, real_peer: Address | None) -> list[str]:

@@ -49,6 +49,7 @@ def status(view: View, table: Table) -> Row:
         "launched": view.launched,
         "run_dir": view.run_dir.path,
         "range": str(view.network),
+        "dns_forward": view.dns_forward,
         "log": view.run_dir.log if logfile.is_ours(view.run_dir.log) else None,
         "uptime_s": round(time.monotonic() - view.started, 1),
         "programs": len(view.entries),

@@ -41,6 +41,7 @@ class View:
     launched: int = 0
     #: The last programs that were killed because their tracer, the process that ptraces them, died.
     killed_with_tracer: tuple[str, ...] = ()
+    dns_forward: str = "all"  # the setting of that name
 
     @property
     def host(self) -> str | None:

@@ -31,7 +31,7 @@ from appswitch.switch import published_ports, unit_filters
 from appswitch.switch.policy import exchange, owners, users
 from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
 from appswitch.switch.registry import ProgramEntry
-from appswitch.switch.supervisor import attach_messages, containers, descriptors, kernel_programs
+from appswitch.switch.supervisor import attach_messages, confinement, containers, descriptors, kernel_programs
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.cluster import Cluster
 from appswitch.switch.supervisor.context import SupervisorContext
@@ -133,6 +133,7 @@ class Programs:
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         request = check_request(registration.message(), registration.argv, registration.user)
+        confinement.check_enforceable(request.options)
         uid = self._user(request, client)
         pid, container = containers.process_of(client, registration)
         if container and request.options.generator != SECCOMP:

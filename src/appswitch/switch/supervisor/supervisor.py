@@ -27,7 +27,7 @@ from appswitch.switch.loop import SupervisorLoop
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import Registry
 from appswitch.switch.settings.effective import Settings
-from appswitch.switch.supervisor import adoption, control, run_dir_setup
+from appswitch.switch.supervisor import adoption, confinement, control, run_dir_setup
 from appswitch.switch.supervisor.api_sockets import ApiSockets
 from appswitch.switch.supervisor.child import Child
 from appswitch.switch.supervisor.child_sockets import ChildSockets
@@ -259,6 +259,7 @@ class Supervisor:
 
     def _on_request(self, client: ControlClient, message: wire.Message) -> None:
         request = validation.parse(message)
+        confinement.check_request(self._context.registry, client, request)
         self._handlers[type(request)](client, request)
 
     def _on_client_timeout(self, client: ControlClient) -> None:
@@ -357,4 +358,5 @@ class Supervisor:
             stopped=tuple(self._draining.stopped),
             launched=self._programs.launched,
             killed_with_tracer=tuple(self._programs.tracers.killed),
+            dns_forward=self._settings.dns_forward,
         )

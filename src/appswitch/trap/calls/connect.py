@@ -55,6 +55,8 @@ _INET, _INET6 = int(AF_INET), int(AF_INET6)
 _UNSPEC = bytes(2)
 #: The sockets of nscd(8) and nss-resolve(8), where glibc would ask a host resolver that does not know our names.
 _HOST_RESOLVER_SOCKETS = (b"/var/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolve")
+#: Those through which a lookup would leave despite an allow list. nss-mdns asks avahi-daemon(8).
+_LEAKING_SOCKETS = (b"/nscd/socket", b"/systemd/resolve/io.systemd.Resolve", b"/avahi-daemon/socket")
 #: Errors that come from a native socket's own state. EINVAL means that it was shut down during a connect().
 _SOCKET_STATE_ERRORS = (errno.EINPROGRESS, errno.EISCONN, errno.EINVAL)
 
@@ -105,7 +107,10 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
     if attempt.worker.listeners.of(attempt.cookie, attempt.sock) is not None:
         _validate_address(raw)  # an invalid address is reported first
         raise Failure(errno.EISCONN)
-    is_host_resolver = raw and raw[2:].rstrip(b"\0") in _HOST_RESOLVER_SOCKETS
+    path = (raw or b"")[2:].partition(b"\0")[0]
+    is_host_resolver = path in _HOST_RESOLVER_SOCKETS or (
+        attempt.program.options.is_confined and path.endswith(_LEAKING_SOCKETS)
+    )
     if is_host_resolver and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
         raise Failure(errno.ENOENT)
     attempt.program.proceed(attempt.call)
@@ -279,6 +284,8 @@ def _engine_listens(program: TrappedProgram, destination: bytes, port: int) -> b
     """Return whether a container outside AppSwitch, but in the same pod, listens on this loopback port."""
     if program.engine is None or not is_loopback(destination):
         return False
+    if program.options.is_confined and (destination == _DOCKER_DNS or port == _DNS_PORT):
+        return False  # a DNS server there would forward any name; Docker's listens at a random port
     try:
         return port in sock_diag.tcp_ports_listening(program.engine.diag)
     except OSError:

@@ -1,0 +1,49 @@
+"""Allow lists and `domain` on the other ways out: egress gateways, and the kernel generator."""
+
+from support import released
+from support.policies import apply, rule
+from support.program import wait_until
+from system.grants.world import DENIED, EVIL, GIT4, OPEN, UNKNOWN, world
+from system.kernel.using import need_hooks
+
+POLICY = "default = 'deny'\n" + rule("allow", "name = 'api'", "domain = ['git.test', '*.site.test'], port = 7")
+
+
+def test_through_a_released_and_a_current_gateway(appswitch_command, public, client_on):
+    with world(appswitch_command, 2) as internet:
+        gateway, host = internet
+        released.use(gateway, released.Versions(appswitch_command, public, "0.2.0").released)
+        gateway.up("--node-interface", "eth0", "--egress-gateway")
+        host.up("--join", gateway.token(), "--egress", "gateway")
+        for family in ("-4", "-6"):
+            host.namespace.ip(f"{family} route del default")
+        listed = client_on(host, "git.test:7", "six.test:7")
+        wait_until(lambda: listed("reach('git.test')") == OPEN, host.describe)
+        assert listed(f"[reach('six.test'), reach('git.test', 8), reach({EVIL!r})]") == [OPEN, DENIED, DENIED]
+        assert listed("reach('evil.test')") == UNKNOWN
+        assert set(internet.asked) == {"git.test", "six.test"}
+
+        released.use(gateway, appswitch_command)
+        gateway.cli("up", "--upgrade")
+        wait_until(lambda: gateway.control("policy", "apply", _written(gateway)).returncode == 0, gateway.describe)
+        wait_until(lambda: host.ask("status")["policy"]["id"], host.describe)
+        api = client_on(host, name="api")
+        wait_until(lambda: api("[reach('git.test'), reach('www.site.test')]") == [OPEN, OPEN], gateway.describe)
+        assert api("[reach('evil.test'), reach('git.test', 8)]") == [DENIED, DENIED]
+
+
+def _written(host):
+    (host.base / "policy.toml").write_text(POLICY)
+    return str(host.base / "policy.toml")
+
+
+def test_the_kernel_generator_follows_domain_rules(appswitch_command, client_on):
+    need_hooks()
+    with world(appswitch_command) as internet:
+        host = internet[0]
+        host.up()
+        apply(host, POLICY)
+        api = client_on(host, name="api", options=["--generator", "kernel"])
+        assert "ok" not in api(f"reach({GIT4!r})")
+        assert api("reach('git.test')") == OPEN
+        assert "ok" not in api("reach('evil.test') + reach('git.test', 8)")

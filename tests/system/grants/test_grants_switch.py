@@ -1,0 +1,116 @@
+"""Grants across restarts and floods, policies with `domain`, and what keeps a program from undoing its list."""
+
+import os
+import signal
+
+from appswitch.table.grant_writer import MAX_PER_ADDRESS
+from support import modes
+from support.policies import apply, rule
+from support.program import wait_until
+from system.grants.world import CDN, DENIED, EVIL, GIT4, OPEN, PRIVATE, UNKNOWN, denials, world
+
+BOTH = "[connected({0!r}, 7, kind) for kind in (socket.SOCK_STREAM, socket.SOCK_DGRAM)]"
+
+
+def restart(host, role):
+    os.kill(old := host.role(role), signal.SIGKILL)
+    wait_until(lambda: host.role(role) not in (0, old), host.describe)
+
+
+def await_relay(host, client_on):
+    """A new program starts only when the relay has taken it, after all older ones."""
+    client_on(host)
+
+
+def test_grants_outlive_restarts_and_are_evicted_by_last_use(internet, client_on):
+    host = internet[0]
+    internet.records["*.flood.test"] = [CDN]
+    client = client_on(host, "git.test:7", "shared.test:7", "*.site.test:8", "*.flood.test:9")
+    assert client("[reach('git.test'), reach('www.site.test', 8)]") == [OPEN, OPEN]
+    client(f"held = {BOTH.format('shared.test')}")
+    assert client("[echoes(each) for each in held]") == OPEN
+    for start in range(0, MAX_PER_ADDRESS + 100, 400):
+        client(f"look_up_all([[str(n), 'flood', 'test'] for n in range({start}, {start + 400})])")
+        assert client(f"echoes(connected({CDN!r}, 8))") == "ok"  # from the worker's cache, which counts as use
+    assert client(f"[reach({CDN!r}), [echoes(each) for each in held]]") == [DENIED, OPEN]
+    restart(host, "worker-0")
+    restart(host, "relay")
+    host.cli("up", "--upgrade")
+    await_relay(host, client_on)
+    assert client(f"[reach({GIT4!r}), reach({CDN!r}, 8), [echoes(each) for each in held]]") == [OPEN] * 3
+    assert client(f"[reach({CDN!r}), reach({EVIL!r}), reach('evil.test')]") == [DENIED, DENIED, UNKNOWN]
+
+
+def test_a_program_cannot_have_the_switch_undo_its_list(internet, client_on):
+    host = internet[0]
+    free, client = client_on(host), client_on(host, "git.test")
+    command = host.command_line([])[0]
+    client("def ask(*words): return subprocess.run(words, capture_output=True, text=True).stderr")
+    assert client(f"ask({command!r}, 'denials')") == ""
+    assert "may only read from the switch" in client(f"ask({command!r}, 'up', '--upgrade')")
+    assert "already" in client(f"ask({command!r}, 'run', '--', 'true')")
+
+    # Only workers may say whose DNS stream this is.
+    [number] = [row["id"] for row in host.ask("ps") if row["pid"] == free.pid]
+    client(
+        "ours, theirs = socket.socketpair(); ours.sendall(b'\\0\\x1b' + question(['evil', 'test']))\n"
+        f"relay = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET); relay.connect('{host.run_dir}/dns.sock')"
+    )
+    internet.asked.clear()
+    client.errno(f"socket.send_fds(relay, [json.dumps({{'program': {number}}}).encode()], [theirs.fileno()])")
+    client.errno("theirs.close(); ours.recv(1)")
+    assert internet.asked == []
+
+    # nss-mdns would have avahi-daemon send the query.
+    (host.work / "avahi-daemon").mkdir()
+    host.mode.program_owner.give(host.work / "avahi-daemon")
+    free("daemon = socket.socket(socket.AF_UNIX); daemon.bind('avahi-daemon/socket'); daemon.listen()")
+    call = f"socket.socket(socket.AF_UNIX).connect('{host.work}/avahi-daemon/socket')"
+    assert (free.errno(call), client.errno(call)) == (None, "ENOENT")
+
+
+def test_a_list_is_refused_without_landlock(new_switch):
+    switch = new_switch(env={"APPSWITCH_WITHOUT": "landlock"})
+    switch.up()
+    refused = switch.check(["true"], options=["--egress-allow", "git.test"])
+    assert refused.returncode != 0
+    assert "--egress-allow cannot be enforced, because without Landlock" in refused.stderr
+    switch.check(["true"], options=["--egress-audit"], status=0)
+
+
+POLICY = (
+    "default = 'deny'\n"
+    + rule("deny", server="domain = 'shared.test'")
+    + rule("allow", "name = 'api'", "domain = ['git.test', '*.site.test'], port = 7")
+)
+
+
+def test_a_policy_allows_by_domain_and_forwards_dns_unless_told_otherwise(appswitch_command, client_on):
+    with world(appswitch_command, mode=modes.MODES[1]) as internet:
+        host = internet[0]
+        host.up()
+        api, other = client_on(host, name="api"), client_on(host, name="other")
+        api(f"held = {BOTH.format('git.test')} + {BOTH.format('evil.test')}; [echoes(each) for each in held]")
+        apply(host, POLICY, "--cut")
+        assert api("[echoes(each) == 'ok' for each in held]") == [True, True, False, False]
+        assert api(f"[reach({GIT4!r}), reach('git.test', 8), reach('evil.test')]") == [OPEN, DENIED, DENIED]
+        assert other("reach('git.test')") == api("reach('db.site.test')") == DENIED
+        assert (PRIVATE, 7) in denials(host, "api")
+        assert api(f"[reach('www.site.test'), reach('shared.test'), reach({CDN!r})]") == [OPEN, DENIED, DENIED]
+        listed = client_on(host, "evil.test", "git.test", name="api")  # both must allow
+        assert listed("[reach('git.test'), reach('evil.test'), reach('www.site.test')]") == [OPEN, DENIED, UNKNOWN]
+        assert client_on(host, options=["--egress", "deny"])("rcode('evil.test')") == 0
+        assert "set dns-forward to allowed" in host.control("doctor").stdout
+
+        host.cli("down", "--force")
+        host.up("--dns-forward", "allowed")
+        apply(host, POLICY)
+        internet.asked.clear()
+        assert api("[reach('git.test'), reach('evil.test'), reach('shared.test')]") == [OPEN, UNKNOWN, UNKNOWN]
+        assert other("reach('git.test')") == listed("reach('www.site.test')") == UNKNOWN
+        assert (
+            client_on(host, name="api", options=["--egress", "deny"])("reach('six.test'), reach('git.test')")
+            == [UNKNOWN] * 2
+        )
+        assert set(internet.asked) == {"git.test"}
+        assert "--dns-forward allowed" in denials(host, "api")["evil.test", 0]

@@ -1,0 +1,132 @@
+"""The store of grants, its limits, and the cached decisions that depend on it."""
+
+import contextlib
+import errno
+from types import SimpleNamespace
+
+import dnslib
+import pytest
+
+from appswitch.dns import addresses
+from appswitch.dns import message as dns
+from appswitch.model.address import pack
+from appswitch.model.containers.container import Container
+from appswitch.model.identity import Identity
+from appswitch.model.routing import granting
+from appswitch.model.routing.results import Deny, Direct
+from appswitch.model.routing.route import Caller
+from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.relay.dns_grants import DnsGrants, is_trusted, needs_grant
+from appswitch.table import grant_writer
+from appswitch.table.grant_writer import GrantWriter
+from appswitch.table.routes import Routes
+from appswitch.table.store import Table
+
+A, B = pack("192.0.2.1"), pack("192.0.2.2")
+
+
+@pytest.fixture
+def table(tmp_path):
+    with contextlib.closing(Table(str(tmp_path / "table"))) as opened:
+        yield opened
+
+
+def names(table, program, address):
+    return list(table.grants.at(program, address).slots)
+
+
+def connect(routes, address, entries="a.test *.b.test", program=1):
+    identity = Identity("api", pack("100.64.0.9"), (), 0)
+    return routes.connect(Caller(identity, "allow", None, program, granting.restriction(entries, False)), address, 443)
+
+
+def answer(name, zone):
+    reply = dnslib.DNSRecord.question(name).reply()
+    reply.add_answer(*dnslib.RR.fromZone(zone))
+    return bytes(reply.pack())
+
+
+def test_each_limit_evicts_the_least_recently_used(table, monkeypatch):
+    for limit, value in (("MAX_PER_ADDRESS", 3), ("MAX_PER_PROGRAM", 4), ("SLOTS", 6)):
+        monkeypatch.setattr(grant_writer, limit, value)
+    writer = GrantWriter(table.grants)
+    for name in "abcad":
+        writer.add(1, name, [A])
+    assert names(table, 1, A) == ["d", "a", "c"]
+    writer = GrantWriter(table.grants)  # as after a restart
+    for name in "ef":
+        writer.add(1, name, [B])
+    assert names(table, 1, A) + names(table, 1, B) == ["d", "a", "f", "e"]
+    for name in "xyz":  # the program with the most grants makes room
+        writer.add(2, name, [A])
+    assert names(table, 1, A) + names(table, 2, A) == ["d", "z", "y", "x"]
+    assert [table.grants.has_evicted(program) for program in (1, 2)] == [True, False]
+    writer.keep_only([2])
+    assert table.grants.env.stat()["entries"] == 3
+
+
+def test_a_grant_outdates_only_the_decisions_that_it_can_change(table):
+    writer, routes = GrantWriter(table.grants), Routes(table, DEFAULT_RANGE, list)
+    writer.add(1, "a.test", [A])
+    (allowed, on_a), (denied, on_b), (_, of_other) = (
+        connect(routes, A),
+        connect(routes, B),
+        connect(routes, B, program=2),
+    )
+    assert (type(allowed), type(denied)) == (Direct, Deny)
+    version = table.version()
+    writer.add(1, "x.b.test", [A, B])
+    assert [routes.names.use(each.names) for each in (on_a, on_b, of_other)] == [True, False, True]
+    assert table.version() == version
+    writer.forget(1)
+    assert not routes.names.use(on_a.names)
+
+
+NEVER = "127.0.0.2 0.0.0.0 0.1.2.3 169.254.7.7 fe80::7 224.0.0.251 247.0.0.1 100.64.7.7 64:ff9b::7f00:1 2002:7f00:1::"
+PRIVATE = "10.0.0.1 172.31.0.1 192.168.0.1 fd00::1 64:ff9b::a00:1 2002:a00:1::"
+
+
+def test_which_addresses_a_name_grants(table):
+    writer, routes = GrantWriter(table.grants), Routes(table, DEFAULT_RANGE, list)
+    table.trust.put(b"authority", {"203.0.113.5": "member"})
+    never, private, public = [*NEVER.split(), "203.0.113.5"], PRIVATE.split(), ["172.32.0.1", "2001:db8::1"]
+    writer.add(1, "x.b.test", map(pack, never + private + public))
+
+    def granted(entries):
+        return [each for each in never + private + public if type(connect(routes, pack(each), entries)[0]) is Direct]
+
+    assert (granted("*.b.test"), granted("x.b.test")) == (public, private + public)
+
+
+def test_an_answer_grants_only_the_addresses_of_its_question():
+    zone = "other.test 1 A 192.0.2.2\nc.test 1 A 192.0.2.1\nB.test 1 CNAME C.test.\na.test 1 CNAME b.test."
+    assert addresses.of_answer(answer("A.test", zone)) == [A]
+    assert addresses.of_answer(answer("a.test", "a.test 1 CNAME b.test.\nb.test 1 CNAME a.test.")) == []
+    looping = answer("a.test", "a.test 1 CNAME a.test.")
+    with pytest.raises(dns.MalformedDns):
+        addresses.of_answer(looping[:-2] + dns.pointer(len(looping) - 2))
+
+
+def test_an_answer_follows_its_grant_and_fails_without_it(table, monkeypatch):
+    table.put_program(1, {"options": {"egress_allow": "a.test"}})
+    grants, message, seen = DnsGrants(table), answer("a.test", "a.test 1 A 192.0.2.1"), []
+    grants.grant_and_deliver(1, "a.test", message, lambda _: seen.append(names(table, 1, A)), message)
+
+    def full(*_):
+        raise OSError(errno.ENOSPC, "full")
+
+    monkeypatch.setattr(GrantWriter, "add", full)
+    for program in (1, 2):
+        grants.grant_and_deliver(program, "a.test", message, lambda reply: seen.append(dns.rcode(reply)), message)
+    assert seen == [["a.test"], dns.SERVFAIL, dns.NOERROR]
+
+
+def test_a_resolver_that_a_container_may_have_chosen_grants_nothing(table):
+    def asker(resolver):
+        container = Container("id", "", "", None, [resolver])
+        return SimpleNamespace(container=container, engine_first=True, restriction=granting.restriction("a.test", True))
+
+    assert is_trusted(table, asker("127.0.0.11"), pack("127.0.0.11"))
+    assert not is_trusted(table, asker("127.0.0.11"), A)
+    assert not is_trusted(table, asker("192.0.2.1"), A)
+    assert [needs_grant(table, asker("192.0.2.1"), name) for name in ("a.test", "b.test")] == [True, False]
