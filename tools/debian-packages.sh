@@ -53,6 +53,8 @@ chromium-driver chromedriver
 prometheus      promtool
 procps          ps
 git             git
+python3-pip     -
+bubblewrap      bwrap
 zsh             zsh
 fish            fish
 groff-base      groff

@@ -25,6 +25,8 @@ _PACKAGES = {
     "node": "nodejs",
     "npm": "npm",
     "git": "git",
+    "pip3": "python3-pip",
+    "bwrap": "bubblewrap",
     "systemd-analyze": "systemd",
     "curl": "curl",
     "ip": "iproute2",

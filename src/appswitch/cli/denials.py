@@ -15,10 +15,15 @@ def _rule_cell(row: Row) -> str:
     return f"{row['rule']} ({count:,} times)" if count > 1 else str(row["rule"])
 
 
+#: The cells that `inspect` shares.
+CELLS: listing.Cells = {
+    "SERVICE": lambda row: row.get("dns_name") or row["service"],
+    "PORT": lambda row: "dns" if row.get("dns_name") and not row["port"] else row["port"],
+}
 _COLUMNS = Columns(
     "TIME CLIENT PROGRAM SERVICE DESTINATION PORT RULE",
     droppable="PROGRAM DESTINATION",
-    computed={"TIME": lambda row: local_time(row["time"]), "RULE": _rule_cell},
+    computed={"TIME": lambda row: local_time(row["time"]), "RULE": _rule_cell, **CELLS},
 )
 
 
@@ -29,13 +34,13 @@ def main(values: Values) -> int:
 COMMAND = Command(
     "denials",
     "[OPTIONS]",
-    "List the connections that policy denied, oldest first. The last 1,000 distinct ones are kept.",
+    "List the connections that were denied, oldest first. The last 1,000 distinct ones are kept.",
     listing.OPTIONS,
     main,
     """
 A repeated denial has one line, with its latest time. `appswitch flows --verdict denied -f` shows each as it
-happens.
+happens. For an allow list, the rule has the option that would allow it, and a denied DNS query has the port `dns`.
 
 JSON: [{time (ISO 8601), client, service, destination, port, rule, program (id of the client), tags: [text], count,
-first (the time of the first)}].""",
+first (the time of the first), dns_name (of an outside destination, or null; port 0 is a DNS query)}].""",
 )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter
 
+from appswitch.cli import denials
 from appswitch.cli.ask import ask
 from appswitch.cli.listing import Cells, Columns
 from appswitch.cli.options import OUTPUT, RUN_DIR, Command, UsageError, Values
@@ -52,7 +53,7 @@ def main(values: Values) -> int:
         _table(f"{part} PORT PROTOCOL HOST PROGRAM BOUND ADDRESS PUBLISHED TRANSPORT BALANCE WEIGHT AGE", services),
         (("PORT", "PROTOCOL", "HOST", "PROGRAM", "STATE", "REASON"), list(not_up)),
         _table("PROGRAM LOCAL PEER SIDE TRANSPORT", result["connections"]),
-        _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"]),
+        _table("TIME CLIENT SERVICE DESTINATION PORT RULE", result["denials"], denials.CELLS),
     ]
     return report_all(values, result, tables)
 
@@ -65,8 +66,8 @@ def _allow_list_lines(options: Row) -> list[tuple[str, str]]:
     return [(title, (" ".join(entries[:_MAX_ENTRIES]) or "none") + more)]
 
 
-def _table(header: str, rows: list[Row]) -> Table:
-    return header.split(), Columns(header, droppable="", computed=_CELLS).cells(rows)
+def _table(header: str, rows: list[Row], cells: Cells | None = None) -> Table:
+    return header.split(), Columns(header, droppable="", computed=_CELLS | (cells or {})).cells(rows)
 
 
 COMMAND = Command(

@@ -65,11 +65,15 @@ It makes the same decision as for a real connect(), but connects to nothing. Wit
 are served. Round robin and random start with a different backend each time; the order shown is that of a first
 connection. A socket that cannot be replaced by a Unix socket uses TCP instead (docs/transparency.md).
 
+An outside name is judged by the allow list of --as and by the policy's `domain`, without a DNS query, as if it had a
+public address. Without a port it shows those that are listed for the name, or else 443.
+
 Exit code: 0 if it would connect on at least one port; 1 if not, or if the name is unknown.
 
-JSON: {name, vip, reserved_for (an absent host of a secure cluster, or null),
-client: {program, name, part, vip, tags: [text]}, ports: [{port, decision: allowed | denied |
-refused | outside | switch, rule, line (of the policy, or null), audit, error (what connect() fails with, or null),
-balance, instances: [{instance, program, host, address, transport: unix | tcp | remote, weight}]}]}.""",
+JSON: {name, vip (null for an outside name),
+reserved_for (an absent host of a secure cluster, or null), client: {program, name, part, vip, tags: [text]},
+ports: [{port, decision: allowed | denied | refused | outside | switch, rule, line (of the policy, or null), audit,
+error (what connect() fails with, or null), balance, instances: [{instance, program, host, address,
+transport: unix | tcp | remote, weight}]}]}.""",
     takes_args=True,
 )

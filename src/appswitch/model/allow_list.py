@@ -85,6 +85,11 @@ class AllowList:
             return NameMatch.WILDCARD
         return NameMatch.NONE
 
+    def ports_of(self, name: str) -> list[int]:
+        """Return the first port of each range that is listed for a name."""
+        lists = (self._patterns.get(pattern, ()) for pattern in (name, *domains.wildcards(name)))
+        return sorted({first for ports in lists for first, _ in ports})
+
     def has_address(self, address: bytes, port: int | None = None) -> bool:
         """Return whether an address or range includes this address and `port`. A range covers only its own family."""
         number, networks = int.from_bytes(address), self._networks[is_v4(address)]

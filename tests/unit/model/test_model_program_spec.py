@@ -16,7 +16,7 @@ from appswitch.switch.registry import Registry
 from appswitch.text import duration
 
 INHERITED = {"name": "web", "balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny"}
-INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s"}
+INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s", "egress-allow": "a.test:22,443"}
 GIVEN = INHERITED | {"expose": "8080:80", "health": "tcp", "health-timeout": "10 sec", "health-failures": "4"}
 
 
@@ -33,6 +33,7 @@ def from_labels(given):
 def test_flags_and_labels_make_the_request_that_released_switches_read():
     expected = {"balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny", "at": [], "expose": ["8080:80"]}
     expected |= {"wait_for": ["db:5432"], "wait_timeout": "90", "open": [], "link": [], "host_port": []}
+    expected |= {"egress_allow": ["a.test:22,443"]}
     expected |= {"health": "tcp", "health_timeout": "10", "health_failures": "4"}
     request = {"name": "web", "ip": None, "hostname": None, "tags": ["a=b"], "options": expected}
     assert from_flags(GIVEN | {"tag": "a=b"}) == from_labels(GIVEN | {"tag.a": "b"}).request == request

@@ -155,6 +155,7 @@ class Denial(TypedDict):
     first: Time
     program: ProgramId
     tags: Tags
+    dns_name: Annotated[str | None, "The name of an outside destination. A denied DNS query has port 0."]
 
 
 class Member(TypedDict):
@@ -214,7 +215,7 @@ class Resolution(TypedDict):
     """The predicted result of connecting to a name."""
 
     name: str | None
-    vip: str
+    vip: Annotated[str | None, "Null for an outside name."]
     client: dict[str, Any]
     ports: list[ResolvedPort]
 

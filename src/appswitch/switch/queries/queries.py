@@ -267,6 +267,7 @@ def denials(_: View, table: Table) -> list[Row]:
             **{key: row[key] for key in ("client", "service", "destination", "port", "rule", "program", "tags")},
             "count": row.get("count", 1),
             "first": iso(row.get("first", row["time"])),
+            "dns_name": row.get("name"),
         }
         for row in table.denials()
     ]
