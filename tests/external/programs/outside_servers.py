@@ -37,7 +37,9 @@ def start(internet, go_http):
         host.programs.append(Switch.start(host, words, label, MYSELF))
 
     def run(*argv, person=user):
-        subprocess.run(argv, cwd=work, env=host.environment(), check=True, capture_output=True, **person.popen_arguments())
+        subprocess.run(
+            argv, cwd=work, env=host.environment(), check=True, capture_output=True, **person.popen_arguments()
+        )
 
     _write_site(work / "site")
     serve("http", [go_http, "serve", ":80", work / "site"], MYSELF)

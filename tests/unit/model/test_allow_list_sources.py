@@ -19,7 +19,11 @@ def test_files_have_comments_and_errors_name_their_line(tmp_path):
     file.write_text("# nothing\n")
     assert expand([f"@{file}"]) == "none"
     file.write_text("a.test\nhttps://b.test/\n")
-    for value, error in ((f"@{file}", r"write b.test:443 \(line 2 of"), ("@", "after @"), (f"@{tmp_path}", "directory")):
+    for value, error in (
+        (f"@{file}", r"write b.test:443 \(line 2 of"),
+        ("@", "after @"),
+        (f"@{tmp_path}", "directory"),
+    ):
         with pytest.raises(ValueError, match=error):
             expand([value])
 

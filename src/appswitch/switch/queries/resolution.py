@@ -17,7 +17,7 @@ from appswitch.control.requests import ResolveTarget
 from appswitch.linux.procfs import dispositions
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
-from appswitch.model.identity import Identity, check_name, check_tags, link_local, vip_behind
+from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
 from appswitch.model.policy.verdict import Access
 from appswitch.model.reservation import NOWHERE, Reservation, refusal_reason
 from appswitch.model.routing import balance, cluster_ip, granting, host_loopback
@@ -29,6 +29,7 @@ from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.handoff import Buffers
 from appswitch.switch import short_names
 from appswitch.switch.policy import users
+from appswitch.switch.queries import outside_resolution
 from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
 from appswitch.table.names import matches, reserved
@@ -51,7 +52,16 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     """Return the decision for each port of the target. `live` are the open local services. Raises if it is invalid."""
     wanted = None if request.as_ is None else short_names.full_name(table, request.as_)
     client, entry = _find_client(view.entries, wanted, request)
-    name, vip, port, reservation = _parse_target(table, view.entries, request.target, client, entry)
+    try:
+        name, vip, port, reservation = _parse_target(table, view.entries, request.target, client, entry)
+    except (SwitchError, Refusal):
+        caller, access = _caller(client, entry), _access(table)
+        if (target := outside_resolution.parse_target(request.target, caller, access)) is None:
+            raise
+        decisions = outside_resolution.decisions(_routes(view, table), caller, access, *target)
+        rows = [_port_row(number) | _describe(view, decision, client, entry) for number, decision in decisions]
+        result = {"name": target[0], "reserved_for": None, "vip": None}
+        return result | {"client": _client_row(client, entry), "ports": rows}
     services = table.under(vip_and_destination(client, vip)[0])
     ports = [port] if port else sorted({row.port for row in services if row.proto == TCP})
     if name is None and table.names_of(vip_behind(vip)) is None:
@@ -74,15 +84,36 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
         "name": name or ", ".join(table.names_of(vip_behind(vip)) or ()) or (reservation and reservation.name) or None,
         "reserved_for": reservation and reservation.host,
         "vip": unpack(vip),
-        "client": {
-            "program": entry.number if entry is not None else None,
-            "name": client.name,
-            "part": client.part,
-            "vip": unpack(client.vip),
-            "tags": [f"{key}={value}" for key, value in client.tags],
-        },
+        "client": _client_row(client, entry),
         "ports": rows,
     }
+
+
+def _client_row(client: Identity, entry: ProgramEntry | None) -> Row:
+    return {
+        "program": entry.number if entry is not None else None,
+        "name": client.name,
+        "part": client.part,
+        "vip": unpack(client.vip),
+        "tags": [f"{key}={value}" for key, value in client.tags],
+    }
+
+
+def _port_row(port: int) -> Row:
+    """Return a port's row without a decision."""
+    row: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
+    return row | {"line": None, "audit": False}
+
+
+def _caller(client: Identity, entry: ProgramEntry | None) -> Caller:
+    if entry is None:
+        return Caller(client)
+    restriction = granting.restriction(entry.options.egress_allow, entry.options.egress_audit)
+    return Caller(client, entry.options.egress, entry.container, entry.number, restriction)
+
+
+def _routes(view: View, table: Table) -> Routes:
+    return Routes(table, str(view.network), EgressGateways(table).all)
 
 
 def unknown_name_error(name: str, names: Iterable[str]) -> SwitchError:
@@ -161,11 +192,7 @@ def _resolve_port(
     port: int,
 ) -> Row:
     """Return the row for one port. `live` has the cookies of the local listeners that are still open."""
-    caller = Caller(client)
-    if entry is not None:
-        restriction = granting.restriction(entry.options.egress_allow, entry.options.egress_audit)
-        caller = Caller(client, entry.options.egress, entry.container, entry.number, restriction)
-    routes, access = Routes(table, str(view.network), EgressGateways(table).all), _access(table)
+    caller, routes, access = _caller(client, entry), _routes(view, table), _access(table)
 
     def is_live(row: Service) -> bool:
         """Skip a listener that its program has closed, as a worker does after its first attempt."""
@@ -174,8 +201,7 @@ def _resolve_port(
     def decide(address: bytes, at_port: int) -> Decision | cluster_ip.Translate:
         return routes.connect(caller, address, at_port, access=access, is_live=is_live)[0]
 
-    result: Row = {"port": port, "decision": "", "rule": "", "error": None, "balance": None, "instances": []}
-    result |= {"line": None, "audit": False}
+    result = _port_row(port)
     if port == _DNS_PORT:
         return result | {"decision": "switch", "rule": "DNS, which the switch answers"}
     decision = decide(destination, port)
@@ -201,8 +227,8 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
         return {"decision": "refused", "rule": rule, "error": errno.errorcode[decision.error]}
     if isinstance(decision, Deny):
         rule = decision.rule
-        if decision.outside:
-            rule = f"{decision.service}, and {rule}" + (" denies it" if decision.line else "")
+        if decision.outside and not rule.startswith(granting.NOT_LISTED):
+            rule = f"{decision.name or decision.service}, and {rule}" + (" denies it" if decision.line else "")
         return {"decision": "denied", "rule": rule, "line": decision.line or None, "error": "EACCES"}
     if isinstance(decision, Reach):
         chosen = balance.order(decision.instances, turn=0, random=Random(0), client=client.vip) or decision.instances
@@ -223,7 +249,12 @@ def _describe(view: View, decision: Decision, client: Identity, entry: ProgramEn
         rule = f"not an AppSwitch address: {route}"
         if verdict.line:
             rule += f", as {verdict.rule} allows"
-    return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": verdict.audit}
+    if decision.names:
+        rule += f", by the name {decision.names[0]}"
+    if decision.unenforced:
+        rule += f"; {decision.unenforced.rule}"
+    is_audited = verdict.audit or decision.unenforced is not None
+    return {"decision": "outside", "rule": rule, "line": verdict.line or None, "audit": is_audited}
 
 
 def _describe_host_route(view: View, decision: Decision, to: host_loopback.MachinePort, client: Identity) -> Row:
