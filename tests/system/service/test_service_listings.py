@@ -80,6 +80,7 @@ FIELDS: dict[tuple[str, ...], dict[str, type | tuple[type, ...]]] = {
         "tags": list,
         "count": int,
         "first": str,
+        "dns_name": type(None),
     },
 }
 HEADERS = {

@@ -16,7 +16,7 @@ from appswitch.switch.registry import Registry
 from appswitch.text import duration
 
 INHERITED = {"name": "web", "balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny"}
-INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s", "egress-allow": "a.test:22,443"}
+INHERITED |= {"wait-for": "db:5432", "wait-timeout": "1m30s"}
 GIVEN = INHERITED | {"expose": "8080:80", "health": "tcp", "health-timeout": "10 sec", "health-failures": "4"}
 
 
@@ -33,7 +33,7 @@ def from_labels(given):
 def test_flags_and_labels_make_the_request_that_released_switches_read():
     expected = {"balance": "hash", "weight": "7", "transport": "tcp", "egress": "deny", "at": [], "expose": ["8080:80"]}
     expected |= {"wait_for": ["db:5432"], "wait_timeout": "90", "open": [], "link": [], "host_port": []}
-    expected |= {"egress_allow": ["a.test:22,443"]}
+    expected |= {"egress_allow": []}
     expected |= {"health": "tcp", "health_timeout": "10", "health_failures": "4"}
     request = {"name": "web", "ip": None, "hostname": None, "tags": ["a=b"], "options": expected}
     assert from_flags(GIVEN | {"tag": "a=b"}) == from_labels(GIVEN | {"tag.a": "b"}).request == request
@@ -46,7 +46,7 @@ def test_options_are_stored_in_the_released_format():
 
 
 def test_an_exec_inherits_all_but_ports_and_health_check():
-    link = {"link": "db=db.shop"}
+    link = {"link": "db=db.shop", "egress-allow": "a.test:22,443 *.b.test"}
     request = from_labels(GIVEN | link | {"open": "5173"}).request
     entry = Registry(check_range(DEFAULT_RANGE)).claim(check_request(request), uid=0, pid=1)
     assert entry.options.open == ((5173, 5173),)
