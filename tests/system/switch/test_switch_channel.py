@@ -77,3 +77,14 @@ def test_an_invalid_message_leaks_no_descriptor(data, error):
     with pytest.raises(error):
         codec.decode(data, [fd])
     assert not os.path.lexists(f"/proc/self/fd/{fd}")
+
+
+def test_a_message_may_be_longer_than_a_packet():
+    document = {"egress_allow": "example.test " * 70_000}
+    left, right = socket.socketpair(type=socket.SOCK_SEQPACKET)
+    with left, right:
+        codec.send(left, messages.Put("k", document, [left.fileno()]))
+        received = codec.receive(right)
+        [copy] = received.fds
+        assert (received.document, os.path.sameopenfile(copy, left.fileno())) == (document, True)
+        os.close(copy)
