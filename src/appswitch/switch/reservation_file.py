@@ -22,6 +22,8 @@ class SavedReservations(NamedTuple):
     #: The hash of the authority's certificate, and the hosts that a change of it has left out without removing them.
     pin: bytes = b""
     left_out: frozenset[str] = frozenset()
+    #: The name and public key of each host that may have reservations, because another host can take the name.
+    keys: frozenset[tuple[str, bytes]] = frozenset()
 
 
 def path_beside(membership_path: str) -> str:
@@ -43,7 +45,8 @@ def load(path: str, label: str) -> SavedReservations | None:
             return None
         reserved = {Reservation.of(row): int(epoch) for *row, epoch in document["reserved"]}
         released, left_out = list(map(Reservation.of, document["released"])), frozenset(map(str, document["left_out"]))
-        return SavedReservations(reserved, released, bytes.fromhex(document["pin"]), left_out)
+        keys = frozenset((str(name), bytes.fromhex(key)) for name, key in document.get("keys", ()))
+        return SavedReservations(reserved, released, bytes.fromhex(document["pin"]), left_out, keys)
     except (FileNotFoundError, NotADirectoryError):
         return None
     except OSError as error:
@@ -61,5 +64,6 @@ def save(path: str, label: str, saved: SavedReservations) -> None:
         "released": [reservation.row() for reservation in saved.released],
         "pin": saved.pin.hex(),
         "left_out": sorted(saved.left_out),
+        "keys": [[name, key.hex()] for name, key in sorted(saved.keys)],
     }
     storage.write_atomically(path, json.dumps(document).encode())

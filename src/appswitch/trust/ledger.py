@@ -137,11 +137,10 @@ class Ledger:
         entry = self._entries[REMOVAL].get(key)
         return entry.value if entry else None
 
-    def removed_for_absence(self) -> set[str]:
-        """Return the names whose latest certificate is of an ephemeral host that was removed automatically."""
+    def removed_for_absence(self) -> list[CertifiedHost]:
+        """Return the ephemeral hosts that were removed automatically, unless a later host has had the name."""
         latest = {host.name: host for host in sorted(self._hosts.values(), key=lambda host: host.serial)}
-        removals = ((name, self.removal_of(host.key)) for name, host in latest.items())
-        return {name for name, details in removals if details and details.is_for_absence}
+        return [host for host in latest.values() if (found := self.removal_of(host.key)) and found.is_for_absence]
 
     def is_covered(self, host: CertifiedHost) -> bool:
         """Return whether a checkpoint has invalidated this certificate."""

@@ -1,7 +1,10 @@
 """The decisions about reservations, their notices and their place in the service table."""
 
+import asyncio
 import json
+import os
 from contextlib import closing
+from types import SimpleNamespace
 
 import msgpack
 
@@ -14,11 +17,15 @@ from appswitch.model.identity import Claim, Identity
 from appswitch.model.reservation import SHUTDOWN_TIME, EndedClaims, Reservation, excess, settle
 from appswitch.switch import membership
 from appswitch.switch.membership import Membership
+from appswitch.switch.router.secure.reservations import Reservations
 from appswitch.switch.supervisor.membership_file import MembershipFile
 from appswitch.table import names
 from appswitch.table.records import MAX_VALUE_SIZE
+from appswitch.table.reservations import KIND
 from appswitch.table.store import Table
-from appswitch.trust import reservation_notices
+from appswitch.trust import reservation_notices, statements
+from appswitch.trust.certificates import Authority, CertificateRequest
+from appswitch.trust.ledger import Ledger
 from appswitch.trust.signing import Signer
 
 DB = Reservation("h2", "db", pack("10.1.0.2"))
@@ -100,3 +107,47 @@ def test_a_secure_members_file_of_the_old_format_counts_as_unsaved(tmp_path):
     membership.save(str(path), member)
     file.load()
     assert file.is_up_to_date(member)
+
+
+def test_a_removed_hosts_reservations_do_not_pass_to_a_new_host_of_its_name(tmp_path):
+    """This host restarts, and then learns of the removal and the join at once. The admin's notice is older."""
+    admin, path = Signer.generate(), str(tmp_path / "cluster.json")
+    ledger = Ledger(Authority.create(admin, "label"))
+
+    def join():
+        ledger.add(ledger.certificate(admin, CertificateRequest("h2", Signer.generate().public, os.urandom(32)), ""))
+
+    def update():
+        identity = SimpleNamespace(is_member=True, admin=None, peers=list(ledger.members.values()))
+        member = SimpleNamespace(ledger=ledger, identity=identity, set_problem=lambda *_: None)
+        reservations._read_notices(member)
+        assert asyncio.run(reservations.update(member)) is None
+        return list(table.reservations.all())
+
+    def notify(epoch):
+        [notice] = reservation_notices.encode(admin, "h3", {DB: epoch}, [])
+        table.records.apply("h3", {(KIND, "0"): msgpack.packb(notice)})
+
+    def start():
+        started = Reservations(table, Mirror(table, "h1", 1, lambda: None, lambda ring: None), path, "label")
+        started.restore(starting=True)
+        return started
+
+    with closing(Table(str(tmp_path / "table"))) as table:
+        join()
+        notify(7)
+        reservations = start()
+        assert update() == [DB]
+        reservations = start()
+        ledger.add(statements.removal(admin, ledger.members["h2"].key))
+        join()
+        assert update() == update() == []
+        notify(8)  # the new host has had the name, too
+        assert update() == [DB]
+
+        # A removal for absence frees nothing, until a checkpoint covers it.
+        host = ledger.members["h2"]
+        ledger.add(statements.removal(admin, host.key, statements.HostRemoval(True, host="h3", reason="absent")))
+        assert update() == update() == [DB]
+        ledger.add(statements.checkpoint_statement(admin, statements.Checkpoint(b"", host.serial, frozenset())))
+        assert update() == update() == []

@@ -50,7 +50,8 @@ class Reservations:
         self._claimed: dict[tuple[str, bytes], set[Reservation]] = {}  # by host and key of the row
         self._notices: list[ReservationNotice] = []
         self._pin, self._left_out = b"", frozenset[str]()  # see `SavedReservations`
-        self._absent: set[str] = set()  # the hosts that were removed for their absence
+        self._keys = frozenset[tuple[str, bytes]]()
+        self._void: set[tuple[str, int]] = set()  # the names and epochs of removed hosts, while anything mentions them
         # What the table, the file and this host's records have.
         self._in_table: dict[Reservation, bool] = {}
         self._saved = SavedReservations({}, [])
@@ -71,7 +72,7 @@ class Reservations:
                 raise
         self._saved = saved or self._saved
         self._reserved = dict.fromkeys(self._in_table, 0) | self._saved.reserved
-        _, self._released, self._pin, self._left_out = self._saved
+        _, self._released, self._pin, self._left_out, self._keys = self._saved
         if saved is None:  # a version without reservations may have written rows
             for host in self._table.hosts():
                 for claims in self._table.claims_of_host(host).values():
@@ -152,7 +153,7 @@ class Reservations:
             except OSError as error:
                 problem = _table_problem(error)
             remembered = self._ended.epochs() | self._reserved  # this host may shut down along with the others
-            current = SavedReservations(remembered, self._released, self._pin, self._left_out)
+            current = SavedReservations(remembered, self._released, self._pin, self._left_out, self._keys)
             if current != self._saved:
                 try:
                     await asyncio.to_thread(reservation_file.save, self._path, self._label, current)
@@ -166,11 +167,14 @@ class Reservations:
         return {reservation for reservations in self._claimed.values() for reservation in reservations}
 
     def _settle(self, member: SecureMember, claimed: set[Reservation]) -> None:
-        replica, now = self._mirror.replica, time.monotonic()
+        replica, epochs, now = self._mirror.replica, self._mirror.complete_epochs(), time.monotonic()
         live = {host: replica.version(host)[0] for host in replica.versions() if replica.known(host)}
-        self._reserved = before = self._ended.take_orphans(claimed, live, now) | self._reserved
-        epochs = self._mirror.complete_epochs()
         offered = {each: epoch for notice in self._notices for each, epoch in notice.reserved.items()}
+        removed = self._removed_hosts(member)
+        self._void |= {(each.host, epoch) for each, epoch in self._saved.reserved.items() if each.host in removed}
+        self._reserved = before = self._without_void(self._ended.take_orphans(claimed, live, now) | self._reserved)
+        self._void &= {(each.host, epoch) for each, epoch in (*offered.items(), *self._ended.epochs().items())}
+        offered = self._without_void(offered)
         others = self._find_hosts(member, {each.host for each in offered})
         self._released = [each for each in self._released if each not in claimed and each.host in others]
         released = {*self._released, *(each for notice in self._notices for each in notice.released)}
@@ -188,6 +192,21 @@ class Reservations:
         elif len(self._reserved) < MAX_RESERVATIONS:
             member.set_problem(_LIMIT_PROBLEM, None)
 
+    def _without_void(self, epochs: Mapping[Reservation, int]) -> dict[Reservation, int]:
+        return {each: epoch for each, epoch in epochs.items() if (each.host, epoch) not in self._void}
+
+    def _removed_hosts(self, member: SecureMember) -> set[str]:
+        """Return the hosts whose reservations have ended since the last update, even if new hosts have their names."""
+        ledger = member.ledger
+
+        def is_removed(key: bytes) -> bool:
+            if ledger.host(key) is None:  # a checkpoint has covered it, or a rotation has left it out
+                return self._pin == ledger.authority.pin
+            removal = ledger.removal_of(key)
+            return removal is not None and not removal.is_for_absence
+
+        return {name for name, key in self._keys if is_removed(key)}
+
     def _find_hosts(self, member: SecureMember, offered: set[str]) -> set[str]:
         """Return the hosts that may have reservations: the other members, and those that no user has removed.
 
@@ -197,10 +216,10 @@ class Reservations:
         ledger, mentioned = member.ledger, {each.host for each in (*self._reserved, *self._released)}
         candidates = mentioned if self._pin not in (b"", ledger.authority.pin) else mentioned & self._left_out
         self._pin = ledger.authority.pin
-        certified, absent = {host.name for host in ledger.certified()}, ledger.removed_for_absence()
-        self._absent = absent | ((self._absent & offered) - certified)  # an admin's notice may lag behind the ledger
-        self._left_out = frozenset((candidates | (offered - self._absent)) - certified)
-        return ({host.name for host in member.identity.peers} | self._left_out | absent) - {self._mirror.me}
+        self._left_out = frozenset((candidates | offered) - {host.name for host in ledger.certified()})
+        keys = {host.name: host.key for host in (*ledger.removed_for_absence(), *member.identity.peers)}
+        self._keys = frozenset(keys.items())
+        return (keys.keys() | self._left_out) - {self._mirror.me}
 
     def _publish(self, member: SecureMember, held: dict[Reservation, int]) -> None:
         """Replace this host's notices. Only an admin has any."""
