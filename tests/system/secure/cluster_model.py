@@ -4,8 +4,10 @@ Every program's name and all its data contain a marker, which the bridge must ne
 checks the cluster with the faults in place, ends them, and checks it again.
 """
 
+import os
 import re
 import shutil
+import signal
 import socket
 import time
 from dataclasses import dataclass, field
@@ -60,6 +62,7 @@ class Service(NamedTuple):
 @dataclass(eq=False)
 class Node:
     host: Host
+    generator: str
     is_member: bool = False
     is_up: bool = False
     #: Its server's name and address, for as long as they must not lead outside.
@@ -84,10 +87,10 @@ class Fault(NamedTuple):
 
 
 class ClusterModel:
-    def __init__(self, lab, start_actor, packets, seed):
+    def __init__(self, lab, start_actor, packets, seed, generators):
         *hosts, self.outside = self.lab = lab
         self.start_actor, self.packets, self.random = start_actor, packets, Random(seed)
-        self.nodes = [Node(host) for host in hosts]
+        self.nodes = [Node(host, generators[(seed + host.number) % len(generators)]) for host in hosts]
         self.admin, self.faults, self.services_made = self.nodes[0], [], 0
         #: Whether a fault may have kept a host from learning of a new member, address or key.
         self.is_stale = False
@@ -124,7 +127,7 @@ class ClusterModel:
     # Programs
 
     def start_client(self, node):
-        node.client = self.start_actor(node.host)
+        node.client = self.start_actor(node.host, options=["--generator", node.generator])
         node.client(TRAFFIC)
         node.client(f"start_streams({[target for service in node.known for target in service]}, {MARKER!r})")
 
@@ -132,7 +135,8 @@ class ClusterModel:
         node.is_up = True
         self.start_client(node)
         if node.service:
-            node.server = using.server(self.start_actor, node.host, node.service.name, ip=node.service.address)
+            (name, address), options = node.service, ["--generator", node.generator]
+            node.server = using.server(self.start_actor, node.host, name, ip=address, options=options)
 
     def end_programs(self, node):
         for actor in filter(None, (node.client, node.server)):
@@ -162,6 +166,7 @@ class ClusterModel:
         for node in self.nodes:
             node.host.namespace.ip(f"route add default via {self.outside.address}")
         self.note(f"{self.admin} creates a cluster with {' '.join(self.options)}")
+        self.note(f"the generators are {[node.generator for node in self.nodes]}")
         using.found(self.admin.host, *self.options)
         self.admit(self.admin)
         for code in (f"gethostbyname('{MARKER}-0')", f"call('{WILDCARD}', 80).send(b'{MARKER}')"):
@@ -324,6 +329,23 @@ class ClusterModel:
             self.power_off(node)
         self.power_on(node)
 
+    def restart(self):
+        """Take a switch down and up again while its programs keep running."""
+        if (node := self.random.choice(self.members)).is_up:
+            self.note(f"{node} restarts its switch")
+            node.host.cli("down", "--force")
+            node.host.up()
+
+    def crash(self):
+        node, role = self.random.choice(self.members), self.random.choice(["router", "relay", "wireguard"])
+        if node.is_up:
+            self.note(f"{node} loses its {role}")
+            if role == "wireguard":
+                using.kill_wireguard(node.host)
+            else:
+                os.kill(using.pid_of(node.host, role), signal.SIGKILL)
+            self.check()
+
     def heal(self):
         self.note("all faults end")
         self.set_faults([])
@@ -400,12 +422,12 @@ class ClusterModel:
         self.heal()
 
 
-def run(hosts, start_actor, seed, count, rounds):
+def run(hosts, start_actor, seed, count, rounds, generators=("seccomp",)):
     """Run the model on `count` hosts. Each of the `rounds` is a list of the names of its steps."""
     using.need_wireguard()
     lab = hosts(count + 1)
     with outside_on(lab[-1]), lab.capture() as packets:
-        model = ClusterModel(lab, start_actor, packets, seed)
+        model = ClusterModel(lab, start_actor, packets, seed, generators)
         try:
             model.create()
             for steps in rounds:

@@ -4,10 +4,11 @@ import random
 
 import pytest
 
+from system.kernel.using import need_hooks
 from system.secure import cluster_model
 
 SEEDS, ROUNDS, STEPS_PER_ROUND = 10, 4, 5
-WEIGHTS = {"firewall": 6, "partition": 2, "reboot": 3, "fail": 1, "move": 3, "tune": 1}
+WEIGHTS = {"firewall": 6, "partition": 2, "reboot": 3, "fail": 1, "move": 3, "tune": 1, "restart": 1, "crash": 1}
 WEIGHTS |= {"join": 3, "remove": 1, "rotate": 2, "hand_over": 0.5, "expire": 0.5}
 
 
@@ -18,6 +19,7 @@ def pytest_generate_tests(metafunc):
 
 @pytest.mark.timeout(1800)
 def test_the_model_of_a_secure_cluster(hosts, udp_on, seed):
+    need_hooks()
     draw = random.Random(seed)
     rounds = [draw.choices([*WEIGHTS], [*WEIGHTS.values()], k=STEPS_PER_ROUND) for _ in range(ROUNDS)]
-    cluster_model.run(hosts, udp_on, seed, draw.randint(3, 5), rounds)
+    cluster_model.run(hosts, udp_on, seed, draw.randint(3, 5), rounds, ("seccomp", "kernel", "ptrace"))

@@ -130,6 +130,7 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
     assert [row["name"] for row in admin.cli("trust", "-o", "json")["hosts"] if row["state"] == "enrolled"] == ["h1"]
     admin.cli("down")
     admin.up()
+    assert "reservations release --host h4" in refusal(admin, "members", "remove", "h4")
     assert "Released 1 reservation." in admin.cli("reservations", "release", "last")
 
 

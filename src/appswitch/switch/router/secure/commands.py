@@ -178,6 +178,11 @@ class Commands:
         ledger, name = self._ledger, request.name
         matching = [host for host in ledger.certified() if host.name.lower() == name.lower()]
         if not matching:
+            if any(name.lower() == away.lower() for each in self._identity.successions for away in each.away):
+                raise SwitchError(
+                    f"{name} is no member, because it was away during `trust rotate`: to free its names and addresses, "
+                    f"run `appswitch reservations release --host {name}`"
+                )
             similar = similar_names(name[:80], ledger.members)
             hint = f"did you mean {similar[0]}?" if similar else "`appswitch trust` lists the hosts"
             raise SwitchError(f"there is no host {name[:80]!r}: {hint}")
