@@ -106,8 +106,8 @@ def test_localhost_follows_the_focus(new_laptop):
         folder.write(".env", "AUTH=http://localhost:3000/in\nDB=pg://localhost:3000\nMAIL=http://localhost:30001")
     first, second = shop.app("up", "-d").stderr, fix.app("up", "-d", "--as", "fix.shop").stderr
     assert "port 5432 of this host leads to shop" in second
-    assert ("also at http://localhost:3000," in first, "AUTH" in first) == (True, False)
-    assert (second.count("localhost:3000 in AUTH leads"), "also at http://localhost" in second) == (1, False)
+    assert ("also at localhost:3000," in first, "AUTH" in first) == (True, False)
+    assert (second.count("localhost:3000 in AUTH leads"), "also at localhost" in second) == (1, False)
 
     # The first copy has the focus, for every protocol and for its own user alone.
     spare = laptop.connect(3000)  # as a browser opens them in advance

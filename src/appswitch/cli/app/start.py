@@ -11,6 +11,7 @@ import signal
 import subprocess
 import time
 from contextlib import closing
+from urllib.parse import urlsplit
 
 from appswitch.app import diagnosis, readiness, status
 from appswitch.app.command import become, run_command
@@ -137,8 +138,9 @@ def _start_detached(request: StartRequest, timeout: float, *, outlive_foreground
         for link in status.links(session.rows):
             print_status(link)
         plain = plain_links.find(request, status.links(session.rows))
-        if plain.links:  # not on standard output, where scripts expect only links that always lead to this copy
-            print_stderr(f"{request.plan.name} has the focus, so it is also at {', '.join(plain.links)}")
+        if plain.links:  # not as URLs, because scripts take those for links that always lead to this copy
+            places = ", ".join(urlsplit(link).netloc for link in plain.links)
+            print_stderr(f"{request.plan.name} has the focus, so it is also at {places}")
         if plain.warning:
             warn(plain.warning)
         if has_problems and not session.is_closed:
