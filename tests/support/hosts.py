@@ -244,12 +244,13 @@ class Hosts:
         env: Mapping[str, str] | None = None,
         family: int = 0,
         networks: int = 1,
+        host_class: type[Host] = Host,
     ) -> None:
         self._bridges = [bridge_of_ports() for _ in range(networks)]
         self._hosts: list[Host] = []
         try:
             for number in range(1, count + 1):
-                host = Host(number, mode, command, env)
+                host = host_class(number, mode, command, env)
                 self._hosts.append(host)
                 for network, bridge in enumerate(self._bridges):
                     self._plug_in(host, network, bridge, family)

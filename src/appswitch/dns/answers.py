@@ -13,7 +13,7 @@ from __future__ import annotations
 import ipaddress
 import math
 import struct
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import lru_cache
@@ -129,6 +129,26 @@ def decide(
         return Reply(_build(parsed, _LocalAnswer(BADVERS), over_tcp))
     answer = _look_up(parsed, directory, domain, _network(virtual_range))
     return Forward() if answer is None else Reply(_build(parsed, answer, over_tcp))
+
+
+def end_search(
+    query: bytes, search: Sequence[str], addresses: Callable[[str], list[str] | None], *, over_tcp: bool
+) -> bytes | None:
+    """Return an empty answer if a well-formed query may continue the search for a name that must not lead outside.
+
+    A resolver that finds no AAAA record for `web` goes on to `web.corp.example`, and its client uses that address if
+    the other fails. So the family that such a name lacks is empty below the `search` domains too. A query for the
+    family that it has cannot come from a search, and means the outside name. `addresses` knows only such names.
+    """
+    parsed = dns.parse_query(query)
+    if parsed.qtype not in (dns.A, dns.AAAA) or (name := _dotted_name(parsed.labels)) is None:
+        return None
+    for domain in search:
+        short_name = name.removesuffix(f".{domain.lower().rstrip('.')}")
+        records = _address_records(addresses(short_name) or ()) if short_name != name else []
+        if records and all(kind != parsed.qtype for kind, _ in records):
+            return _build(parsed, _LocalAnswer(dns.NOERROR, (), parsed.labels), over_tcp)
+    return None
 
 
 @dataclass(frozen=True, slots=True)

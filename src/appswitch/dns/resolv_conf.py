@@ -88,15 +88,18 @@ def _number(name: str, settings: list[str], default: int, maximum: int) -> int:
     return default
 
 
+def search_domains(host: ResolvConf, hostname: str) -> list[str]:
+    """Return the host's search domains. If it lists none, the C library uses the domain of `hostname`."""
+    _, _, hostname_domain = hostname.partition(".")
+    return [name for name in ((hostname_domain,) if host.search is None else host.search) if name]
+
+
 def compose(host: ResolvConf, nameserver: str, domain: str, hostname: str) -> str:
     """Return the resolv.conf for programs: our name server, our domain before the host's, and the host's options.
 
-    If the host has no search domain, the C library uses that of `hostname`. It is listed explicitly here, because our
-    `search` line disables that fallback.
+    The domain of `hostname` is listed explicitly if it applies, because our `search` line disables that fallback.
     """
-    _, _, hostname_domain = hostname.partition(".")
-    search = (hostname_domain,) if host.search is None else host.search
-    domains = " ".join(dict.fromkeys([domain, *(name for name in search if name)]))
+    domains = " ".join(dict.fromkeys([domain, *search_domains(host, hostname)]))
     return "\n".join([f"nameserver {nameserver}", f"search {domains}", *host.options]) + "\n"
 
 

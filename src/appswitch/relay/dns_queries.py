@@ -10,7 +10,16 @@ from functools import partial
 
 from appswitch.dns import engine_first
 from appswitch.dns import message as dns
-from appswitch.dns.answers import Decision, Ignore, NameDirectory, Reply, WithAliases, WithExpectedNames
+from appswitch.dns.answers import (
+    Decision,
+    Forward,
+    Ignore,
+    NameDirectory,
+    Reply,
+    WithAliases,
+    WithExpectedNames,
+    end_search,
+)
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import ANY, pack, unpack
@@ -18,6 +27,7 @@ from appswitch.model.identity import Identity, vip_behind
 from appswitch.relay.dns_recording import DnsRecording
 from appswitch.relay.log_limiter import LogLimiter
 from appswitch.relay.program import RelayProgram
+from appswitch.relay.resolver_file import ResolverFile
 from appswitch.relay.resolvers import Resolvers
 from appswitch.table import names
 from appswitch.table.store import Table
@@ -60,7 +70,7 @@ class _WithReservedNames:
     asker: RelayProgram | None
 
     def addresses(self, name: str) -> list[str] | None:
-        return self.known.addresses(name) or self._reserved_addresses(name)
+        return self.known.addresses(name) or _reserved_addresses(self.table, self.asker, name)
 
     def names(self, address: str) -> list[str]:
         if known := self.known.names(address):
@@ -71,12 +81,14 @@ class _WithReservedNames:
     def serves(self, name: str, protocol: int, port: int) -> bool:
         if self.known.serves(name, protocol, port):
             return True
-        return self._reserved_addresses(name) is not None and self.known.addresses(name) is None
+        return _reserved_addresses(self.table, self.asker, name) is not None and self.known.addresses(name) is None
 
-    def _reserved_addresses(self, name: str) -> list[str] | None:
-        identity, container = (self.asker.identity, self.asker.container) if self.asker else (None, None)
-        reservation = names.reserved(self.table, name, identity or _UNKNOWN_ASKER, container)
-        return None if reservation is None else [unpack(reservation.address)]
+
+def _reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:
+    """Return the address of a name that another host of a secure cluster has, or had when it went away."""
+    identity, container = (asker.identity, asker.container) if asker else (None, None)
+    reservation = names.reserved(table, name, identity or _UNKNOWN_ASKER, container)
+    return None if reservation is None else [unpack(reservation.address)]
 
 
 class DnsQueries:
@@ -90,7 +102,9 @@ class DnsQueries:
         resolvers: Resolvers,
         stats: Stats,
         decide: Callable[..., Decision],
+        resolver_file: ResolverFile,
     ) -> None:
+        self._resolver_file = resolver_file
         self._timers, self._directory, self._table = timers, directory, table
         self._resolvers, self._stats, self._decide = resolvers, stats, decide
         self._log_limiter = LogLimiter()
@@ -117,6 +131,7 @@ class DnsQueries:
             if isinstance(decision, Reply) and asker is not None and asker.engine_first:
                 override = self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp)
                 is_fallback = not isinstance(override, Reply)
+            empty_answer = self._end_search(query, asker, over_tcp) if isinstance(decision, Forward) else None
         except Exception as error:  # a fault in the table must not stop DNS for other programs
             self._stats.add("faults")
             if self._log_limiter.should_log(None, repr(error), time.monotonic()):
@@ -125,6 +140,9 @@ class DnsQueries:
             return None
         if isinstance(decision, Ignore):
             deliver(None)
+        elif empty_answer is not None:
+            self._stats.add("dns_answered")
+            deliver(empty_answer)
         elif not isinstance(decision, Reply):
             submit(query, deliver=self.recording.watch(asker, query, deliver))
         elif is_fallback:
@@ -135,6 +153,15 @@ class DnsQueries:
             self.recording.record_table_answer(asker, query, decision.message)
             return decision.message
         return None
+
+    def _end_search(self, query: bytes, asker: RelayProgram | None, over_tcp: bool) -> bytes | None:
+        """Return an empty answer if the query would lead from a reserved name to a search domain of the host."""
+
+        def addresses(name: str) -> list[str] | None:
+            return _reserved_addresses(self._table, asker, asker.aliases.get(name, name) if asker else name)
+
+        search = self._resolver_file.search
+        return end_search(query, search, addresses, over_tcp=over_tcp) if search else None
 
     def _view(
         self,

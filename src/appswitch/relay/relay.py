@@ -81,7 +81,7 @@ class Relay:
         self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._datagrams.neighbours)
         self._pings = Pings(loop, self._datagrams.neighbours)
         answer = partial(decide, domain=domain, virtual_range=virtual_range)
-        self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer)
+        self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer, self._resolver_file)
         self._open_queries = OpenQueries(run_dir)
         self._reply_cache = DnsReplyCache(table.version)
         self._stopped = self._started = False

@@ -23,12 +23,14 @@ class ResolverFile:
         self._nameserver = resolver_address(ipaddress.IPv4Network(virtual_range))
         self._host = resolv_conf.ResolvConfWatcher(host)
         self._written: resolv_conf.ResolvConf | None = None
+        #: The host's search domains, as of the last refresh.
+        self.search: list[str] = []
 
     def refresh(self) -> resolv_conf.ResolvConf:
         """Return the host's current configuration, and rewrite the programs' file if that has changed."""
         current = self._host.current()
         if current is not self._written:
-            self._written = current
+            self._written, self.search = current, resolv_conf.search_domains(current, socket.gethostname())
             try:
                 text = resolv_conf.compose(current, self._nameserver, self._domain, socket.gethostname())
                 resolv_conf.overwrite(self._path, text)

@@ -10,6 +10,7 @@ from support.program import wait_until
 from support.released import Versions, use
 from system.secure import using
 from system.secure.using import LEAN, MARKER, await_reached, client, found, has_marker, join, refusal, server
+from system.service.host_directory import HostWithDirectory
 
 ADDRESS, SECOND = "10.1.0.2", "10.1.0.3"
 #: A DNS server across the bridge, so that any query for it shows in the capture.
@@ -132,6 +133,29 @@ def test_an_absent_hosts_names_and_addresses_stay_reserved(hosts, udp_on, kernel
     admin.up()
     assert "reservations release --host h4" in refusal(admin, "members", "remove", "h4")
     assert "Released 1 reservation." in admin.cli("reservations", "release", "last")
+
+
+def test_a_lookup_of_the_other_family_does_not_reach_a_search_domain(hosts, udp_on):
+    admin, away = lab = hosts(2, host_class=HostWithDirectory)
+    for host in lab:
+        host.replace("resolv.conf", "nameserver 127.0.1.1\nsearch corp.test\n")
+        host.replace("hosts", "")
+    using.secure(lab)
+    server(udp_on, away, "db")
+    await_reached(caller := client(udp_on, admin), "db")
+
+    def is_forwarded(name, family):
+        before = admin.counters()["dns_forwarded"]
+        caller(f"outcome_of(lambda: getaddrinfo('{name}', 80, {family}))")
+        return admin.counters()["dns_forwarded"] > before
+
+    assert not is_forwarded("db", "AF_INET6")
+    away.cli("down", "--force")
+    await_reserved(admin, ("db", "h2", False))
+    assert not is_forwarded("db", "AF_INET6")
+    assert is_forwarded("db.corp.test", "AF_INET")
+    admin.cli("reservations", "release", "db")
+    assert is_forwarded("db.corp.test.", "AF_INET6")
 
 
 def test_released_versions_and_a_secure_hosts_files(hosts, udp_on, appswitch_command, public):
