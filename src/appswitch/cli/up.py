@@ -11,7 +11,7 @@ from appswitch.cli import autostart
 from appswitch.cli.main import disable_features, print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
 from appswitch.cli.settings import already_up, saved, startup
-from appswitch.cli.settings.sources import CONFIG, collect
+from appswitch.cli.settings.sources import CONFIG, Config, collect
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
@@ -20,6 +20,7 @@ from appswitch.linux import features, own_arguments, probe
 from appswitch.linux.features import FEATURES
 from appswitch.switch import address_range, daemon, unserved_programs
 from appswitch.switch.cleanup import remove_run_dir
+from appswitch.switch.settings.effective import Settings
 from appswitch.switch.settings.spec import CLUSTER_SETTINGS, SETTINGS, SWITCH_SETTINGS, SwitchSpec
 
 #: Seconds to wait for another switch that is starting or stopping.
@@ -43,6 +44,11 @@ def main(values: Values) -> int:
     for option in (*SETTINGS.values(), _RESET):
         if values.flag("--keep-settings") and values.flag(option.name):
             raise UsageError(f"--keep-settings and {option.name} are mutually exclusive")
+    return _up(values, run_dir, config, uid)
+
+
+def _up(values: Values, run_dir: RunDir, config: Config, uid: int) -> int:
+    """Start the switch unless it is up. A host that only now learns of its removal starts again, to use its token."""
     if (lock := _lock_or_none(run_dir, uid)) is None:
         return already_up.apply(values, run_dir, config)
     message = f"The switch is up in {run_dir}."
@@ -51,8 +57,7 @@ def main(values: Values) -> int:
         last_membership = startup.last_membership(config, run_dir, uid)
         last_options = last_membership.options if last_membership else {}
         merged = saved.merge(config, last_options, values.all("--reset"))
-        config = merged.config
-        settings = startup.with_cluster(startup.standalone(config, run_dir, uid), config)
+        settings = startup.with_cluster(startup.standalone(merged.config, run_dir, uid), merged.config)
         settings = replace(settings, missing=_missing_features(uid), options=merged.options)
     except BaseException:
         remove_run_dir(run_dir, lock)
@@ -72,14 +77,25 @@ def main(values: Values) -> int:
         names = ", ".join(missing_guards)
         message += f" This kernel lacks features that confine hostile programs ({names}): see `appswitch status`."
     unserved_count = len(unserved_programs.running(run_dir))
-    has_range, in_cluster = SwitchSpec.network in config.given, settings.cluster is not None
+    has_range, in_cluster = SwitchSpec.network in merged.config.given, settings.cluster is not None
     host_networks = address_range.host_networks()
     if remark := address_range.startup_note(settings.network, host_networks, explicit=has_range, cluster=in_cluster):
         message += f" {remark}"
     if warning := autostart.logout_warning(run_dir.path):
         message += f" {warning}."
-    level = getattr(logging, config.log_level.upper())
-    if not values.flag("--foreground"):
+    try:
+        return _serve(settings, lock, merged.config, values.flag("--foreground"), message, unserved_count)
+    except SwitchError:
+        was_member = settings.rejoining and settings.cluster is not None and settings.cluster.secure
+        if not (was_member and startup.returns_with_token(config, settings.membership_path)):
+            raise
+    return _up(values, run_dir, config, uid)
+
+
+def _serve(settings: Settings, lock: int, config: Config, foreground: bool, message: str, unserved_count: int) -> int:
+    """Start the switch, and print `message` once it is up. Raises SwitchError."""
+    run_dir, level = settings.run_dir, getattr(logging, config.log_level.upper())
+    if not foreground:
         daemon.serve_in_background(settings, lock, level)
         if settings.rejoining:
             already_up.warn_if_isolated(run_dir)

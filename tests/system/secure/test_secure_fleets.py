@@ -42,11 +42,13 @@ def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts, udp_on):
     lab.heal()
     wait_until(lambda: members(two) == ["h1", "h2"], admin.describe, 2 * PATIENCE)
     web.close()
+    unaware = shutil.copy(path := trust_file.path_beside(using.memory(three)), three.base / "unaware")
     assert "ephemeral, and absent" in refusal(three, "up")
+    shutil.copy(unaware, path)
     two.cli("down")
     two.up()
     assert reserved(admin) == reserved(two) == [("web", "h3")]  # blocking a host's packets does not free its names
-    join(three, token)  # the token is kept, and no `leave` is needed
+    join(three, token)  # the token is kept, and the start that learns of the removal uses it
     lab.await_members()
     [created, *joins, removal, _] = admin.cli("audit", "-o", "json")
     assert (created["action"], created["who"], created["source"]) == ("token-created", "root", "h1")

@@ -54,14 +54,17 @@ def with_cluster(settings: Settings, config: Config) -> Settings:
     member = membership.resolve(config.cluster, last, lambda: membership.default_name(settings.run_dir), network)
     settings = settings.with_value(SwitchSpec.network, network if has_range else address_range.of_cluster(member.label))
     rejoining = member.continues(last)
-    if member.secure and (token := config.cluster.token) and token.pin and _is_removed(settings.membership_path):
+    if member.secure and (token := config.cluster.token) and returns_with_token(config, settings.membership_path):
         member, rejoining = replace(member, enrollment=encode(token)), False  # the router checks why it was removed
     # A token in the settings file has done its job after the first join, and must not delay or stop a boot.
     must_join = config.cluster.token is not None and not (rejoining and config.is_from_file(ClusterSpec.token))
     return replace(settings, cluster=member, must_join=must_join, rejoining=rejoining)
 
 
-def _is_removed(membership_path: str) -> bool:
+def returns_with_token(config: Config, membership_path: str) -> bool:
+    """Return whether this host knows that it was removed from a secure cluster, and has a token to join again."""
+    if (token := config.cluster.token) is None or not token.pin:
+        return False
     return (stored := trust_file.load(membership_path)) is not None and stored.is_removed
 
 
