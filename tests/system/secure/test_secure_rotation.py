@@ -53,6 +53,7 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
     assert "trust rotate" in refusal(admin, "members", "remove", "h3", "--force", status=0)
     stolen, old, unused, old_ring = using.identity(gone), authority(admin), admin.token(), using.ring(admin)
     away.cli("down")
+    backup = trust_path(admin).read_bytes()
 
     with admin._connect() as connection:  # the command is interrupted before any other host has followed
         assert connection.request(ManageTrust(action="rotate"))["result"] is None
@@ -108,6 +109,16 @@ def test_rotation_keeps_connections_and_ends_the_old_keys_power(hosts, udp_on):
         assert exchange.head_of(table).current  # the policy has a signature of the new authority
     recorded = [(row["action"], row["who"], row["source"]) for row in two.cli("audit", "-o", "json")]
     assert {(action, "root", "h1") for action in ("policy-applied", "removed", "authority-replaced")} <= {*recorded}
+
+    # An admin that is restored from before the rotation has only the old key, and says so from its start.
+    admin.cli("trust", "export", export := str(admin.base / "new.pem"))
+    admin.cli("down", "--force")
+    trust_path(admin).write_bytes(backup)
+    admin.up()
+    assert not admin.ask("trust-status")["hosts"][0]["admin"]
+    assert authority(admin) == new
+    admin.cli("trust", "import", export)
+    admin.token()
 
 
 def test_a_cluster_of_0_3_0_upgrades_host_by_host(hosts, appswitch_command, public):
