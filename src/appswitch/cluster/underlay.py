@@ -7,6 +7,7 @@ import socket
 from collections.abc import Iterable, Sequence
 
 from appswitch.linux.addresses import InterfaceAddress
+from appswitch.model.tunnel import DEVICE_PREFIX
 
 _ANY_PORT = 9  # only for a route lookup; nothing is sent
 
@@ -35,16 +36,19 @@ def choose(wanted: str, assigned: Sequence[InterfaceAddress], current: str = "")
     IPv4 is preferred. `current`, the address in use, is kept while it exists. Its replacement must be of the same
     family, because the gossip's sockets are.
     """
+    choices = [item for item in assigned if not item.interface.startswith(DEVICE_PREFIX)]
     if is_address(wanted):
         text = str(ipaddress.ip_address(wanted))
         if any(item.address == text for item in assigned):
             return text
-        available = ", ".join(item.address for item in assigned if not item.link_local and item.interface != "lo")
+        available = ", ".join(item.address for item in choices if not item.link_local and item.interface != "lo")
         raise NoAddress(f"this host has no address {wanted}: choose one that it has ({available or 'it has none'})")
     on_interface = [item for item in assigned if item.interface == wanted]
     if not on_interface:
-        names = ", ".join(dict.fromkeys(item.interface for item in assigned))
-        raise NoAddress(f"there is no interface {wanted} with an address: choose one of {names or 'none'}")
+        names = ", ".join(dict.fromkeys(item.interface for item in choices)) or "none"
+        raise NoAddress(
+            f"there is no interface {wanted} with an address: bring it up, or choose one of {names}"
+        )
     routable = [item for item in on_interface if not item.link_local]
     usable = [item for item in routable if not current or (":" in item.address) == (":" in current)]
     if not usable:

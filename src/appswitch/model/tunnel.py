@@ -17,8 +17,9 @@ from appswitch.model.policy.party import Party
 #: The default range. RFC 1112 reserves it, so few networks use it, but Linux routes it like any other.
 NETWORK = "247.0.0.0/8"
 DEFAULT_NETWORK = IPv4Network(NETWORK)
-#: How messages to the user name the tunnel's devices.
-DEVICES = "the devices appswitch* (appswitch+ in iptables)"
+#: How the names of the tunnel's devices begin, and how messages to the user name them.
+DEVICE_PREFIX = "appswitch"
+DEVICES = "the devices appswitch* (appswitch+ in iptables, ufw and firewalld)"
 #: Which ports of a host the other members can reach through the tunnel: those of AppSwitch, or all.
 PORT_MODES = OWN_PORTS, ALL_PORTS = "own", "all"
 #: The limits of the tunnel's MTU.

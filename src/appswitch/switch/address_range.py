@@ -47,7 +47,7 @@ def check_tunnel_range(label: str) -> None:
     network, remedy = tunnel.network_of(label), "create the cluster with another --tunnel-range"
     if network.overlaps(of_cluster(label)):
         raise SwitchError(f"the tunnel needs {network}, but names get addresses in {of_cluster(label)}: {remedy}")
-    others = [route for route in host_networks() if not route.interface.startswith("appswitch")]
+    others = [route for route in host_networks() if not route.interface.startswith(tunnel.DEVICE_PREFIX)]
     if conflict := overlap(network, others):
         raise SwitchError(f"the tunnel needs {network}, but this host has {_format_route(conflict)}: {remedy}")
 

@@ -39,6 +39,7 @@ MAX_SEEDS, MAX_PEERS = 16, 256
 FLAG, ENVIRONMENT = "flag", "environment"
 #: The `enrollment` of a host that creates the certificate authority.
 FOUNDER = "found"
+NO_ADDRESS_PROBLEM = "this host has no address by which others could reach it: see `appswitch logs`"
 
 Address = tuple[str, int]
 #: Another member's name, address and gossip port.

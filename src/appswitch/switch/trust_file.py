@@ -59,7 +59,7 @@ def path_beside(membership_path: str, name: str = "trust") -> str:
 
 def device_name(membership_path: str) -> str:
     """Return a unique name for the tunnel device, because wireguard-go's sockets ignore network namespaces."""
-    return "appswitch" + hashlib.sha256(os.fsencode(membership_path)).hexdigest()[:6]
+    return tunnel.DEVICE_PREFIX + hashlib.sha256(os.fsencode(membership_path)).hexdigest()[:6]
 
 
 def load(membership_path: str) -> TrustState | None:

@@ -176,7 +176,7 @@ def test_a_name_belongs_to_one_host(hosts: Make) -> None:
 def test_invalid_cluster_settings_are_refused(hosts: Make) -> None:
     one, two = hosts(2)
     for words, sentence in (
-        (("--node-interface", "eth7"), "there is no interface eth7 with an address: choose one of lo, eth0"),
+        (("--node-interface", "eth7"), "there is no interface eth7 with an address: bring it up, or choose one"),
         (("--node-interface", "10.9.9.9"), "this host has no address 10.9.9.9: choose one that it has"),
         (("--advertise", "here"), "--advertise takes an IPv4 or IPv6 address"),
         (("--advertise", "10.9.9.9"), "name it, or its interface, with --node-interface"),

@@ -227,6 +227,7 @@ def test_the_mtu_and_the_address_may_change(lab, udp_on):
     three.namespace.ip(f"address delete {three.address}/24 dev eth0")
     three.namespace.ip("address add 10.77.0.33/24 dev eth0 noprefixroute")
     wait_until(lambda: "has lost its address" in three.describe(), three.describe)
+    wait_until(lambda: "this host has no address" in str(three.ask("status")["problems"]), three.describe)
     three.namespace.ip("route add 10.77.0.0/24 dev eth0")  # later, as DHCP clients do
     for host in (one, three):
         wait_until(lambda host=host: "mtu 1220" in host.namespace.ip(f"link show {device(host)}"), lambda: "the MTU")

@@ -17,6 +17,7 @@ THERE = [
     InterfaceAddress("eth1", "2001:db8:1::7", False, False),
     InterfaceAddress("eth1", "2001:db8:1::1", True, False),
     InterfaceAddress("wg0", "fe80::2", True, True),
+    InterfaceAddress("appswitch162e29", "247.1.2.3", True, False),
 ]
 
 
@@ -41,9 +42,9 @@ def test_address_selection(wanted, now, chosen):
 @pytest.mark.parametrize(
     ("wanted", "words"),
     [
-        ("eth9", "no interface eth9 with an address: choose one of lo, eth0, eth1, wg0"),
+        ("eth9", "no interface eth9 with an address: bring it up, or choose one of lo, eth0, eth1, wg0$"),
         ("wg0", "no address other than link-local ones"),
-        ("10.0.0.3", r"no address 10\.0\.0\.3: choose one that it has \(2001:db8::1, 10"),
+        ("10.0.0.3", r"no address 10\.0\.0\.3: choose one that it has \(2001:db8::1, 10.*:1::1\)"),
     ],
 )
 def test_a_missing_address_gets_an_error_message(wanted, words):

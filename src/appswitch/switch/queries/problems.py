@@ -10,6 +10,7 @@ from appswitch.model import app_tags, states, tunnel_health
 from appswitch.model.address import unpack
 from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
+from appswitch.switch.membership import NO_ADDRESS_PROBLEM
 from appswitch.switch.policy import exchange, health, owners
 from appswitch.switch.queries.view import Row, View
 from appswitch.table.store import Table
@@ -46,7 +47,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     if states.DRAIN in table.marks.of(states.HOST):
         messages.append("this host is drained: to undo that, run `appswitch undrain --host .`")
     if view.cluster and not view.cluster["address"]:
-        messages.append("this host has no address by which others could reach it: see `appswitch logs`")
+        messages.append(NO_ADDRESS_PROBLEM)
     if faults := status["counters"]["faults"]:
         messages.append(f"errors inside the switch: {faults}; see `appswitch logs --level error`")
     return messages

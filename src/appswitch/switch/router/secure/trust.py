@@ -25,7 +25,7 @@ from appswitch.control.requests import ManageTrust
 from appswitch.linux import wireguard
 from appswitch.model import tunnel, tunnel_health
 from appswitch.switch import identity_files, trust_file
-from appswitch.switch.membership import FOUNDER, Membership
+from appswitch.switch.membership import FOUNDER, NO_ADDRESS_PROBLEM, Membership
 from appswitch.switch.router.secure import enrollment
 from appswitch.switch.router.secure.auditing import describe_caller
 from appswitch.switch.router.secure.commands import Commands
@@ -223,6 +223,8 @@ class Trust:
     def _problems_of(self, member: SecureMember) -> list[str]:
         problems, name = [*member.problems.values()], self._settings.name
         problems += self._upkeep.problems.values() if self._upkeep else ()
+        if member.ledger.stage >= ledger.ENCRYPTING and not self._router.here.address:
+            problems.append(NO_ADDRESS_PROBLEM)  # the supervisor knows only the tunnel's address, which stays
         if member.identity.is_rotating:
             problems.append("the replacement of the authority is not complete: repeat `appswitch trust rotate`")
         if member.ledger.stage == ledger.ENCRYPTING:
