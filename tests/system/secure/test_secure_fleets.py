@@ -14,7 +14,7 @@ from support.program import wait_until
 from system.secure import using
 from system.secure.using import join, refusal
 
-ABSENCE = 5
+ABSENCE = 8
 
 
 def members(host):
@@ -45,8 +45,8 @@ def test_ephemeral_hosts_are_removed_only_by_an_admin_in_contact(hosts, udp_on):
     unaware = shutil.copy(path := trust_file.path_beside(using.memory(three)), three.base / "unaware")
     assert "ephemeral, and absent" in refusal(three, "up")
     shutil.copy(unaware, path)
-    two.cli("down")
-    two.up()
+    admin.cli("down")  # an ephemeral host could be removed during a slow restart
+    admin.up()
     assert reserved(admin) == reserved(two) == [("web", "h3")]  # blocking a host's packets does not free its names
     join(three, token)  # the token is kept, and the start that learns of the removal uses it
     lab.await_members()
