@@ -29,6 +29,8 @@ _EXIT_UNCONFIRMED = 3
 #: Seconds to wait for the hosts to complete a step.
 _STEP_TIMEOUT = 15.0
 _RETRY_INTERVAL = 1.0
+#: Seconds during which `enforce` starts further tests of a tunnel that is down.
+_RECHECK_TIME = 3.0
 _MAX_FILE_SIZE = 16 << 10
 _STAGE_MESSAGES = {
     "off": "This host is not in a secure cluster.",
@@ -84,9 +86,23 @@ def _show_trust(values: Values, status: Row) -> int:
     return report(values, status, ("HOST", "STATE", "TUNNEL", "FINGERPRINT"), rows)
 
 
+def _check_readiness(values: Values) -> Row:
+    """Test all hosts and tunnels. Just after `init`, a host may not know another yet, or their handshakes may cross.
+
+    So a tunnel that is down is tested again, after all hosts have received the admin's list of members.
+    """
+    readiness: Row = ask_own(values, ManageTrust(action="check"))
+    deadline = time.monotonic() + _RECHECK_TIME
+    while time.monotonic() < deadline and any(obstacle.endswith("is down") for obstacle in readiness["obstacles"]):
+        ask_own(values, ManageTrust(action="spread"))
+        time.sleep(_RETRY_INTERVAL)
+        readiness = ask_own(values, ManageTrust(action="check"))
+    return readiness
+
+
 def _enforce(values: Values) -> int:
     """Move all hosts' traffic into the tunnel, make them reject other traffic, and replace the cluster's keys."""
-    force, readiness = values.flag("--force"), ask_own(values, ManageTrust(action="check"))
+    force, readiness = values.flag("--force"), _check_readiness(values)
     if readiness["stage"] != "enforced":
         if readiness["obstacles"] and not force:
             raise SwitchError(

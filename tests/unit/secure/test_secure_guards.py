@@ -6,6 +6,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from appswitch.cli import trust
 from appswitch.cluster.ring import Ring
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ManageTrust
@@ -32,6 +33,19 @@ def admin_with_member(path):
 def join(identity, path, **message):
     link = SimpleNamespace(address="192.0.2.1")
     asyncio.run(Admission(identity, str(path), None).serve(link, message, Ring.initial(bytes(32)), ()))
+
+
+def test_enforce_spreads_the_members_before_it_blames_a_tunnel(monkeypatch):
+    actions = []
+
+    def ask(_, request):
+        actions.append(request.action)
+        return {"obstacles": [] if "spread" in actions else ["the tunnel from c to b is down"]}
+
+    monkeypatch.setattr(trust, "ask_own", ask)
+    monkeypatch.setattr(trust, "_RETRY_INTERVAL", 0)
+    assert trust._check_readiness(None) == {"obstacles": []}
+    assert actions == ["check", "spread", "check"]
 
 
 def test_an_admin_decides_nothing_while_another_replaces_the_authority(tmp_path):
