@@ -73,7 +73,7 @@ _OWN_PORTS = """
     }}"""
 
 
-class OwnPorts(NamedTuple):
+class AdmittedPorts(NamedTuple):
     """Identifies AppSwitch's sockets. Most are bound to the tunnel address itself, at a port in one of the `ranges`."""
 
     gossip: int
@@ -89,7 +89,7 @@ def ephemeral_ports() -> tuple[int, int]:
     return low, high
 
 
-def script(name: str, network: str, address: str, port: int, own: OwnPorts | None) -> str:
+def script(name: str, network: str, address: str, port: int, own: AdmittedPorts | None) -> str:
     """Return the input for nft(8) that replaces the table. `port` is WireGuard's. Without `own`, all ports are open."""
     ports = ""
     if own is not None:

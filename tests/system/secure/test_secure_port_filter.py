@@ -13,7 +13,9 @@ ADDRESS, OWN, FOREIGN, LOW, CLIENT = "127.0.0.1", 40001, 40002, 22, 50000
 
 def test_only_own_ports_are_open_and_a_client_may_reuse_its_port(hosts):
     namespace = hosts(1)[0].namespace
-    rules = tunnel_rules.script("lo", "127.0.0.0/8", ADDRESS, 7943, tunnel_rules.OwnPorts(7942, ((40000, 41000),), ()))
+    rules = tunnel_rules.script(
+        "lo", "127.0.0.0/8", ADDRESS, 7943, tunnel_rules.AdmittedPorts(7942, ((40000, 41000),), ())
+    )
     namespace.do(need("nft"), "-f", "-", text=rules)
 
     def exchange(bound, port):

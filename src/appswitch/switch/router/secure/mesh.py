@@ -106,7 +106,7 @@ class Mesh:
         if (settings.tunnel_ports or tunnel.default_ports(settings.label)) != tunnel.ALL_PORTS:
             ranges = (tunnel_rules.ephemeral_ports(), *filter(None, [settings.port_range]))
             gates = sorted({int(value[0]) for host, _, value in self._records.of_kind(GATES) if not host})
-            own = tunnel_rules.OwnPorts(settings.gossip_port, ranges, tuple(gates))
+            own = tunnel_rules.AdmittedPorts(settings.gossip_port, ranges, tuple(gates))
         network = str(self._identity.ledger.authority.network)
         return tunnel_rules.script(self.device.name, network, self._identity.host.address, self._port, own)
 
