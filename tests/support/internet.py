@@ -49,10 +49,8 @@ class Internet(Hosts):
     `records` maps a name, or `*.NAME`, to addresses or to the target of a CNAME. `asked` has the name of every query.
     """
 
-    host_class = HostWithFiles
-
     def __init__(self, command: Callable[[Person], Path], count: int = 1, *, mode: Mode = MODES[0]) -> None:
-        super().__init__(count, command, mode=mode)
+        super().__init__(count, command, mode=mode, host_class=HostWithFiles)
         self.records: dict[str, list[str]] = {}
         self.asked: list[str] = []
         self.outside = Namespace()

@@ -87,7 +87,9 @@ class Relay:
         dns_filter = DnsFilter(
             table, self._datagrams.outcomes, self._resolver_file.search_domains, is_strict=filters_all
         )
-        self._queries = DnsQueries(loop, directory, table, self._resolvers, stats, answer, dns_filter)
+        self._queries = DnsQueries(
+            loop, directory, table, self._resolvers, stats, answer, dns_filter, self._resolver_file
+        )
         self._open_queries = OpenQueries(run_dir)
         self._reply_cache = DnsReplyCache(table.version)
         self._stopped = self._started = False
