@@ -69,7 +69,8 @@ class Internet(Hosts):
 
     def add_address(self, address: str) -> None:
         """Give the outside namespace this address, for servers that a test starts there."""
-        self.outside.ip(f"addr replace {address} dev lo")
+        # Without nodad, an IPv6 address is tentative for a moment even on lo, and cannot be bound.
+        self.outside.ip(f"addr replace {address} dev lo {'nodad' if ':' in address else ''}")
 
     def serve(self, address: str, *ports: int) -> None:
         """Echo at these ports, over TCP and UDP."""
