@@ -3,6 +3,7 @@
 import pytest
 
 from appswitch.app.file import loader
+from appswitch.cli.policy.allow_list import SuggestedList
 from appswitch.container.facts import Facts
 from appswitch.container.options import decide
 from appswitch.control.errors import SwitchError
@@ -75,3 +76,9 @@ def test_a_suggestion_has_all_names_of_an_address_and_keeps_denials_apart():
         ["_srv.test", "a.test:22,443", "b.test:22,443", "hosts.test:1", "[2001:db8::1]:80"],
         ["no.test"],
     )
+
+
+def test_a_suggestion_does_not_advise_removing_a_lookup_that_the_program_needs():
+    _, service, alias = SuggestedList("c", ["_mongodb._tcp.a.test", "edge.test"], [], []).text().splitlines()
+    assert service == "_mongodb._tcp.a.test  # a service record, by which it finds servers: needs no ports"
+    assert alias.endswith("remove it if the program works without it")

@@ -33,10 +33,17 @@ class SuggestedList(NamedTuple):
         lines = [f"# The outside destinations that program {one_line(self.program)} has used."]
         lines += [f"# Warning: {one_line(warning)}" for warning in self.warnings]
         for entry in self.entries:
-            lines.append(entry if ":" in entry else f"{entry}  # only looked up: add its ports, or remove it")
+            lines.append(entry if ":" in entry else f"{entry}  # {_lookup_note(entry)}")
         if self.denied:
             lines += ["", "# Its list denied these. Remove the # to allow one.", *(f"# {each}" for each in self.denied)]
         return "\n".join(lines) + "\n"
+
+
+def _lookup_note(name: str) -> str:
+    """Return the comment for a name that the program has looked up, but not connected to."""
+    if name.startswith("_"):
+        return "a service record, by which it finds servers: needs no ports"
+    return "only looked up: add its ports, or remove it if the program works without it"
 
 
 def suggest_list(ask: Ask, wanted: str | None, seconds: float) -> SuggestedList:
