@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Sequence
 
 from appswitch.model import domains
+from appswitch.model.allow_list import NameMatch
 from appswitch.model.policy import by_name
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import EGRESS_DENIED
@@ -19,6 +20,8 @@ from appswitch.table.store import Table
 
 #: In _INTERVAL seconds, a program gets at most one denial for each name, and _MAX_DENIALS in total.
 _INTERVAL, _MAX_DENIALS = 1.0, 200
+#: The seconds within which queries count as steps of one search.
+_SEARCH_TIME = 10.0
 _BY_POLICY = "the policy allows no connection to this name, and the switch has --dns-forward allowed"
 _BY_EGRESS = f"{EGRESS_DENIED.rule}, and the switch has --dns-forward allowed"
 
@@ -31,7 +34,9 @@ class DnsFilter:
     ) -> None:
         self._table, self._outcomes, self._search_domains, self._is_strict = table, outcomes, search_domains, is_strict
         self._limiter = LogLimiter(_INTERVAL, _MAX_DENIALS)
-        self.forget = self._limiter.forget
+        #: The recent listed names that do not exist, and the recent denied names. Resolvers try a name with and without
+        #: a search domain in either order, depending on `ndots`.
+        self._missing, self._denied = LogLimiter(_SEARCH_TIME, _MAX_DENIALS), LogLimiter(_SEARCH_TIME, _MAX_DENIALS)
 
     def applies_to(self, program: int) -> bool:
         """Return whether the queries of a program that is not attached yet may need filtering."""
@@ -49,8 +54,30 @@ class DnsFilter:
         return None if by_name.may_resolve(access, access.party(asker.identity), name) else _BY_POLICY
 
     def record_denial(self, asker: RelayProgram, name: str, rule: str) -> None:
-        if asker.identity is not None and self._is_worth_recording(asker, name):
-            self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", rule)
+        """Record a denied lookup, unless it is only a step of a resolver's search for another name."""
+        now, suffixes = time.monotonic(), self._suffixes()
+        if "." not in name and any(self._denied.has_logged(asker.id, name + suffix, now) for suffix in suffixes):
+            return
+        for stem in (name.removesuffix(suffix) for suffix in suffixes if name.endswith(suffix)):
+            if self._denied.has_logged(asker.id, stem, now):
+                return
+            if self.denial(asker, stem) is None:
+                if not _is_listed_exactly(asker, stem) or _is_listed(asker, name):
+                    return
+                if "." in stem and not self._missing.has_logged(asker.id, stem, now):
+                    self._denied.should_log(asker.id, name, now)
+                    return
+                rule = _short_name_rule(stem, name)
+        self._record(asker, name, rule)
+
+    def on_missing(self, asker: RelayProgram, name: str) -> None:
+        """Note that a name does not exist. If it is listed, the program may have needed it with a search domain."""
+        if asker.is_confined and _is_listed_exactly(asker, name):
+            now = time.monotonic()
+            self._missing.should_log(asker.id, name, now)
+            for full_name in (name + suffix for suffix in self._suffixes()):
+                if self._denied.has_logged(asker.id, full_name, now):
+                    self._record(asker, full_name, _short_name_rule(name, full_name))
 
     def audit(self, asker: RelayProgram, name: str) -> None:
         """Record a lookup that an audited program's list would have denied."""
@@ -58,14 +85,18 @@ class DnsFilter:
         if is_unlisted and asker.identity is not None and self._limiter.should_log(asker.id, name, time.monotonic()):
             self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", _list_rule(name), audit=True)
 
-    def _is_worth_recording(self, asker: RelayProgram, name: str) -> bool:
-        """Return False for a repeat, and for a resolver's attempt to append a search domain to a qualified name."""
+    def forget(self, program: int) -> None:
+        for limiter in (self._limiter, self._missing, self._denied):
+            limiter.forget(program)
+
+    def _record(self, asker: RelayProgram, name: str, rule: str) -> None:
         now = time.monotonic()
-        for domain in self._search_domains():
-            stem = name.removesuffix(f".{domain.lower().rstrip('.')}")
-            if stem != name and (self.denial(asker, stem) is None or self._limiter.has_logged(asker.id, stem, now)):
-                return False
-        return self._limiter.should_log(asker.id, name, now)
+        self._denied.should_log(asker.id, name, now)
+        if asker.identity is not None and self._limiter.should_log(asker.id, name, now):
+            self._outcomes.denied_lookup(asker.identity, asker.id, name or ".", rule)
+
+    def _suffixes(self) -> list[str]:
+        return [f".{domain.lower().rstrip('.')}" for domain in self._search_domains()]
 
 
 def has_allow_list(table: Table, program: int) -> bool:
@@ -74,6 +105,14 @@ def has_allow_list(table: Table, program: int) -> bool:
 
 def _is_listed(asker: RelayProgram, name: str) -> bool:
     return asker.restriction is not None and bool(asker.restriction.allowed.match_name(name))
+
+
+def _is_listed_exactly(asker: RelayProgram, name: str) -> bool:
+    return asker.restriction is not None and asker.restriction.allowed.match_name(name) is NameMatch.EXACT
+
+
+def _short_name_rule(stem: str, name: str) -> str:
+    return granting.denial_rule(name, f"{granting.NOT_LISTED}, which adds no search domain to {stem}")
 
 
 def _list_rule(name: str) -> str:

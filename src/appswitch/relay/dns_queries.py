@@ -185,8 +185,8 @@ class DnsQueries:
     ) -> None:
         """Ask an upstream resolver. A name that matters is resolved by one whose answers grant addresses."""
         name = _name_of(query)
-        if asker is not None and asker.restriction is not None and asker.restriction.audit:
-            deliver = partial(self._audit_and_deliver, asker, name, deliver)
+        if asker is not None and asker.restriction is not None:
+            deliver = partial(self._record_and_deliver, asker, name, deliver)
         granting = partial(self._grants.grant_and_deliver, program_id, name, query, deliver)
         if asker is None or is_trusted(self._table, asker, server):
             self._resolvers.submit(query, program_id, asker, over_tcp, granting, server)
@@ -195,8 +195,10 @@ class DnsQueries:
         else:
             self._resolvers.submit(query, program_id, asker, over_tcp, deliver, server)
 
-    def _audit_and_deliver(self, asker: RelayProgram, name: str, deliver: OnAnswer, answer: bytes) -> None:
-        if dns.rcode(answer) != dns.NXDOMAIN:  # a list gives the same answer
+    def _record_and_deliver(self, asker: RelayProgram, name: str, deliver: OnAnswer, answer: bytes) -> None:
+        if dns.rcode(answer) == dns.NXDOMAIN:  # an audit ignores it, because a list gives the same answer
+            self._filter.on_missing(asker, name)
+        elif not asker.is_confined:
             self._filter.audit(asker, name)
         deliver(answer)
 

@@ -67,6 +67,17 @@ def test_no_other_query_leaves(internet, client_on):
         assert destinations(packets()) == {RESOLVER, GIT4}
 
 
+def test_a_name_that_needs_a_search_domain_is_denied_by_its_full_name(internet, client_on):
+    client = client_on(internet[0], "wiki", "db.prod", "db.test", "git.test", "*.site.test", name="short")
+    assert client("[reach(name) for name in ('wiki', 'db.prod', 'gone.site.test', 'secret')]") == [UNKNOWN] * 4
+    # With a high `ndots`, the search domain comes first.
+    names = "git.test.corp.test", "git.test", "db.test.corp.test", "db.test"
+    assert client(f"[rcode(name) for name in {names}]") == [NXDOMAIN, 0, NXDOMAIN, NXDOMAIN]
+    recorded = denials(internet[0], "short")
+    assert {name for name, _ in recorded} == {f"{name}.corp.test" for name in ("wiki", "db.prod", "db.test", "secret")}
+    assert recorded["wiki.corp.test", 0].endswith("search domain to wiki: add --egress-allow wiki.corp.test")
+
+
 def test_a_name_does_not_lead_into_the_local_network(internet, client_on):
     client = client_on(internet[0], "*.site.test", "local.test", name="rebound")
     assert client("reach('db.site.test')") == DENIED
