@@ -29,7 +29,10 @@ modprobe wireguard
 python3 -m pytest tests/system/secure/test_secure_traffic.py -k "not capture"
 python3 -m pytest tests/system/secure/test_secure_tunnel.py tests/system/secure/long_secure_tunnel.py -k "not released"
 """
-_TIMEOUT = "2h"
+#: The machine's clock advances by 1 ns for each instruction, and skips idle time. So the switch's own timeouts hold,
+#: however slow or busy the host is.
+_CLOCK = ["-icount", "shift=0,sleep=off"]
+_TIMEOUT = "6h"
 
 
 def passes(name: str, script: str) -> bool:
@@ -43,7 +46,7 @@ def passes(name: str, script: str) -> bool:
     subprocess.run(["tools/debian-packages.sh", *needed], check=True)
     kernel, initramfs = image.make(release, architecture, script)
     command = ["timeout", "--foreground", _TIMEOUT, f"qemu-system-{processor}", *options, "-m", "4G", "-no-reboot"]
-    command += ["-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
+    command += [*_CLOCK, "-nodefaults", "-display", "none", "-serial", "stdio", "-kernel", str(kernel)]
     command += ["-initrd", str(initramfs), "-append", f"console={console} quiet panic=-1 mitigations=off"]
     passed = False
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="replace") as machine:
