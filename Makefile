@@ -227,7 +227,8 @@ differential: dev
 # A thousand kills and restarts; as root, planned operations during 100,000 requests; SOAK_ARGS="-k planned --seed 1".
 soak: dev
 	@tools/debian-packages.sh iproute2 iptables nftables wireguard-go wireguard-tools >/dev/null
-	$(VENV_PYTHON) -m pytest -s tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
+	$(VENV_PYTHON) -m pytest -s -o faulthandler_timeout=0 \
+	  tests/system/service/test_service_kills.py tests/system/gateway/test_gateway_soak.py \
 	  --kills 1000 --within 1 --requests 100000 \
 	  tests/system/kernel/test_kernel_takeover.py --handovers 100 tests/system/secure/long_secure_tunnel.py \
 	  tests/system/secure/long_secure_model.py \
