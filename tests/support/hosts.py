@@ -11,6 +11,7 @@ import os
 import select
 import signal
 import socket
+import struct
 import subprocess
 import threading
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -30,7 +31,7 @@ PATIENCE = 60.0
 """Seconds for what takes gossip several of its periods, such as giving a dead host up; far more than it needs."""
 
 _CLONE_NEWNET = 0x40000000
-_SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS = 33, 263, 6
+_SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS, _PACKET_IGNORE_OUTGOING = 33, 263, 6, 23
 _NAMESPACE = "/proc/thread-self/ns/net"
 
 
@@ -330,16 +331,14 @@ class Hosts:
         """Yields a function that returns the IP packets that have crossed the first bridge since its last call."""
         with self._bridges[0].call(lambda: socket.socket(socket.AF_PACKET, socket.SOCK_DGRAM, socket.htons(3))) as sock:
             sock.setsockopt(socket.SOL_SOCKET, _SO_RCVBUFFORCE, 256 << 20)
-            sock.setblocking(False)
+            sock.setsockopt(_SOL_PACKET, _PACKET_IGNORE_OUTGOING, 1)  # each packet arrives at a port first
 
             def packets() -> list[bytes]:
-                found = []
-                with contextlib.suppress(BlockingIOError):
-                    while True:
-                        packet, (_, protocol, *_) = sock.recvfrom(1 << 17)
-                        found += [packet] if protocol in (0x800, 0x86DD) else []
-                assert not any(sock.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8)[4:]), "the capture has lost packets"
-                return found
+                # Only those that are queued now, because more may arrive faster than a busy machine reads them.
+                count, lost = struct.unpack("II", sock.getsockopt(_SOL_PACKET, _PACKET_STATISTICS, 8))
+                assert not lost, "the capture has lost packets"
+                received = (sock.recvfrom(1 << 17) for _ in range(count))
+                return [packet for packet, (_, protocol, *_) in received if protocol in (0x800, 0x86DD)]
 
             yield packets
 

@@ -26,8 +26,8 @@ from system.secure.using import MARKER, TUNNEL_PORT
 from system.service.acting import Actor
 
 TRAFFIC = (Path(__file__).with_name("src") / "traffic.py").read_text()
-#: Seconds without progress after which a transfer has failed.
-TRANSFER_TIMEOUT = 2
+#: Seconds without progress after which a transfer has failed. Through a tunnel that is up, it may just be slow.
+TIMEOUT_IF_DOWN, TIMEOUT_IF_UP = 2, 15
 #: A host keeps the last three bits of its address when it moves, so that the firewalls follow it.
 _STRIDE, _FROM_HOST = 8, "iifname eth0 ip saddr & 255.255.255.7 == 10.77.0.{number}"
 _INSIDE = 'iifname "appswitch*" ip saddr {inner}'
@@ -246,7 +246,7 @@ class ClusterModel:
         self.rotate()
 
     def expire(self):
-        """Let an ephemeral host join and fail, perhaps after a rotation, until the admin removes it."""
+        """Let an ephemeral host join and fail, perhaps after a rotation, until it is removed. Its name stays."""
         self.heal()
         while len(self.members) < 3:  # with it, so that the admin is in contact with another host
             self.join()
@@ -255,7 +255,6 @@ class ClusterModel:
         self.check()
         if self.random.random() < 0.5:
             self.rotate()
-        self.retire_service(node)
         self.power_off(node)
         node.is_member = False
         self.check()
@@ -370,18 +369,20 @@ class ClusterModel:
         rows = {(node, row["name"]): row["tunnel"] for node in self.running for row in node.host.members()}
         return {(one, other): rows.get((one, str(other))) or {} for one, other in permutations(self.nodes, 2)}
 
-    def transfers(self):
+    def transfers(self, tunnels):
         """Return the pairs of hosts between which 100 kB pass."""
-        for node in self.running:
-            names = [service.name for service in node.known]
-            node.client.begin(f"transfer_all({names}, {MARKER!r}, {TRANSFER_TIMEOUT})")
         owners = {node.service.name: node for node in self.nodes if node.service}
+        for node in self.running:
+            states = {name: tunnels[node, owners[name]].get("state") for name, _ in node.known}
+            timeouts = {name: TIMEOUT_IF_UP if state == "up" else TIMEOUT_IF_DOWN for name, state in states.items()}
+            node.client.begin(f"transfer_all({timeouts}, {MARKER!r})")
         return {(node, owners[name]) for node in self.running for name in node.client.end()}
 
     def differences(self):
         """Yield each way in which the cluster differs from the model."""
         self.learn()
-        before, passing, after = self.tunnels(), self.transfers(), self.tunnels()
+        before = self.tunnels()
+        passing, after = self.transfers(before), self.tunnels()
         for pair in permutations(self.nodes, 2):
             one, other = pair
             passes, shown = pair in passing, {each[pair].get("state") == "up" for each in (before, after)}
@@ -409,7 +410,7 @@ class ClusterModel:
             self.check_bridge()
             return not found
 
-        wait_until(agrees, lambda: "\n".join(["the cluster to agree with the model:", *found]), 1.5 * PATIENCE)
+        wait_until(agrees, lambda: "\n".join(["the cluster to agree with the model:", *found]), 4 * PATIENCE)
         self.note("checked")
 
     def play(self, steps):

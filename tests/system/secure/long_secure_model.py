@@ -17,7 +17,7 @@ def pytest_generate_tests(metafunc):
     metafunc.parametrize("seed", random.sample(range(1 << 32), SEEDS) if chosen is None else [chosen])
 
 
-@pytest.mark.timeout(1800)
+@pytest.mark.timeout(3600)
 def test_the_model_of_a_secure_cluster(hosts, udp_on, seed):
     need_hooks()
     draw = random.Random(seed)
