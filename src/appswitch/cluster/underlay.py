@@ -46,9 +46,7 @@ def choose(wanted: str, assigned: Sequence[InterfaceAddress], current: str = "")
     on_interface = [item for item in assigned if item.interface == wanted]
     if not on_interface:
         names = ", ".join(dict.fromkeys(item.interface for item in choices)) or "none"
-        raise NoAddress(
-            f"there is no interface {wanted} with an address: bring it up, or choose one of {names}"
-        )
+        raise NoAddress(f"there is no interface {wanted} with an address: bring it up, or choose one of {names}")
     routable = [item for item in on_interface if not item.link_local]
     usable = [item for item in routable if not current or (":" in item.address) == (":" in current)]
     if not usable:
