@@ -15,7 +15,6 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
 
@@ -24,6 +23,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.kubernetes.api import Api, ApiServerError
 from appswitch.kubernetes.joining import Joiner
+from appswitch.kubernetes.retry import RetryDelays
 from appswitch.kubernetes.state import GROUPS, READERS, AgentState, Report, Update, messages
 
 log = logging.getLogger("appswitch.agent")
@@ -32,7 +32,6 @@ log = logging.getLogger("appswitch.agent")
 HEARTBEAT = 1.0
 #: Seconds for which changes are collected into one report.
 _BATCH_DELAY = 0.01
-_MIN_BACKOFF, _MAX_BACKOFF = 0.25, 5.0
 
 
 class Agent:
@@ -77,20 +76,16 @@ class Agent:
 
     def _follow(self, kind: str) -> None:
         """Queue the updates of one kind of object forever, retrying with backoff after errors."""
-        backoff = _MIN_BACKOFF
+        delays = RetryDelays()
         while True:
             try:
                 for update in self._api.follow(kind):
                     self._updates.put(update)
-                    # A listing alone does not show that watching works, but API groups are only ever listed.
-                    if not update.complete or kind == GROUPS:
-                        backoff = _MIN_BACKOFF
             except ApiServerError as error:
-                # Log the first failure and lasting ones. GONE only means that the objects must be listed again.
-                if backoff in (_MIN_BACKOFF, _MAX_BACKOFF) and error.status != HTTPStatus.GONE:
-                    log.warning("cannot watch %s, retrying: %s", kind, error)
-            time.sleep(backoff * random.uniform(0.5, 1))
-            backoff = min(2 * backoff, _MAX_BACKOFF)
+                delay = delays.after_failure(time.monotonic(), random.random(), error.retry_after)
+                if not error.is_version_lost:  # that only means that the objects must be listed again
+                    log.warning("cannot watch %s, retrying in %.0f s: %s", kind, delay, error)
+                time.sleep(delay)
 
     def _apply_updates(self) -> None:
         """Wait for updates until the next heartbeat is due, and apply them."""

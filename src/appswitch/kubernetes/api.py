@@ -12,12 +12,14 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from functools import partial
+from http import HTTPStatus
 from typing import Any
 
 import urllib3
 from kubernetes import client, config
 
 from appswitch.control.errors import SwitchError
+from appswitch.kubernetes.retry import retry_after_seconds
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, Update
 
 #: Watches are short, because only their normal end proves that the connection is alive and no event was missed.
@@ -31,11 +33,19 @@ _PAGE_SIZE = 500
 
 
 class ApiServerError(Exception):
-    """The API server is unreachable or has refused a request. `status` is the HTTP status, or 0."""
+    """The API server is unreachable or has refused a request.
 
-    def __init__(self, reason: str, status: int = 0) -> None:
+    `status` is the HTTP status, or 0. `retry_after` is the number of seconds that the server has asked us to wait.
+    """
+
+    def __init__(self, reason: str, status: int = 0, retry_after: object = None) -> None:
         super().__init__(reason)
-        self.status = status
+        self.status, self.retry_after = status, retry_after_seconds(retry_after)
+
+    @property
+    def is_version_lost(self) -> bool:
+        """Whether the resource version is too old for the server, or too new, as after etcd was restored."""
+        return self.status == HTTPStatus.GONE or "Too large resource version" in str(self)
 
 
 class Api:
@@ -61,9 +71,15 @@ class Api:
             SLICES: client.DiscoveryV1Api(shared).list_endpoint_slice_for_all_namespaces,
             POLICIES: client.NetworkingV1Api(shared).list_network_policy_for_all_namespaces,
         }
+        #: The last resource version that was seen of each kind, and the kinds whose watch can resume from there.
+        self._versions: dict[str, str] = {}
+        self._resumable: set[str] = set()
 
     def follow(self, kind: str) -> Iterator[Update]:
-        """Yield all objects of this kind, then their changes. The iteration ends only by raising ApiServerError."""
+        """Yield all objects of this kind, then their changes.
+
+        The iteration ends only by raising ApiServerError. The next one resumes with the changes, if it can.
+        """
         return self._poll_groups() if kind == GROUPS else self._list_and_watch(kind)
 
     def _poll_groups(self) -> Iterator[Update]:
@@ -74,12 +90,24 @@ class Api:
             time.sleep(DISCOVERY_INTERVAL)
 
     def _list_and_watch(self, kind: str) -> Iterator[Update]:
-        objects, version = self._list(kind)
-        yield Update(kind, objects, complete=True, confirmed=time.monotonic())
+        try:
+            if kind not in self._resumable:
+                objects, self._versions[kind] = self._list(kind)
+                self._resumable.add(kind)
+                yield Update(kind, objects, complete=True, confirmed=time.monotonic())
+            yield from self._changes(kind)
+        except ApiServerError as error:
+            if error.is_version_lost:
+                if kind not in self._resumable:  # the listing failed too, so ask for the newest version
+                    self._versions[kind] = ""
+                self._resumable.discard(kind)
+            raise
+
+    def _changes(self, kind: str) -> Iterator[Update]:
         while True:
             started_at = time.monotonic()
-            for action, item in self._watch(kind, version):
-                version = item["metadata"]["resourceVersion"]
+            for action, item in self._watch(kind, self._versions[kind]):
+                self._versions[kind] = item["metadata"]["resourceVersion"]
                 if action != "BOOKMARK":
                     yield Update(kind, {_key(item): None if action == "DELETED" else READERS[kind](item)})
             # The server sent every change until it ended the watch. We may have read that end late, hence the limit.
@@ -91,12 +119,14 @@ class Api:
 
     def _list(self, kind: str) -> tuple[dict[str, Any], str]:
         """Return all objects of this kind by NAMESPACE/NAME, and the resource version to watch from."""
-        objects, continue_token = {}, None
+        # The server answers from its cache: with any version at first, and later with none older than we have seen.
+        objects, position = {}, {"resource_version": self._versions.get(kind, "0") or None}
         while True:
-            page = _call(self._list_methods[kind], limit=_PAGE_SIZE, _continue=continue_token)
+            page = _call(self._list_methods[kind], limit=_PAGE_SIZE, **position)
             objects.update({_key(item): READERS[kind](item) for item in page["items"] or ()})
             if not (continue_token := page["metadata"].get("continue")):
                 return objects, page["metadata"]["resourceVersion"]
+            position = {"_continue": continue_token}
 
     def _watch(self, kind: str, version: str) -> Iterator[tuple[str, Any]]:
         """Yield the type and the object of each event after `version`, until the server ends the watch."""
@@ -105,7 +135,9 @@ class Api:
             for line in lines:
                 event = json.loads(line)
                 if event["type"] == "ERROR":
-                    raise ApiServerError(event["object"].get("message", ""), event["object"].get("code", 0))
+                    status = event["object"]
+                    retry_after = (status.get("details") or {}).get("retryAfterSeconds")
+                    raise ApiServerError(status.get("message", ""), status.get("code", 0), retry_after)
                 yield event["type"], event["object"]
 
     def read_token(self, secret: str) -> tuple[str, str]:
@@ -140,9 +172,13 @@ def _response(method: Callable[..., Any], timeout: float, **arguments: Any) -> I
         with response:
             if response.status >= 300:
                 body = response.read(300).decode(errors="replace")
-                raise ApiServerError(f"{response.status} {body}", response.status)
+                raise ApiServerError(f"{response.status} {body}", response.status, response.headers.get("Retry-After"))
             yield response
     except client.ApiException as error:
-        raise ApiServerError(f"{error.status} {error.reason}: {error.body!s:.300}", error.status or 0) from None
+        reason, retry_after = (
+            f"{error.status} {error.reason}: {error.body!s:.300}",
+            (error.headers or {}).get("Retry-After"),
+        )
+        raise ApiServerError(reason, error.status or 0, retry_after) from None
     except (urllib3.exceptions.HTTPError, OSError, json.JSONDecodeError) as error:
         raise ApiServerError(str(error)) from None

@@ -33,7 +33,7 @@ KUBE_PROXY = (
 _MANAGER_OPTIONS = "--kubeconfig ../kubeconfig --leader-elect=false --secure-port 0 --kube-api-qps 200"
 _CONTROLLERS = (
     "deployment,replicaset,statefulset,daemonset,endpointslice,garbagecollector,namespace,serviceaccount,"
-    "nodelifecycle,root-ca-cert-publisher"
+    "nodelifecycle,root-ca-cert-publisher,resourcequota"
 )
 _CONTAINERD = f"""version = 2
 root = "/run/containerd-data"
