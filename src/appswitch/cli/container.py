@@ -24,6 +24,10 @@ _SCOPED_NOTICE = "Names are scoped by Compose project and Kubernetes namespace, 
 _FLAT_NOTICE = (
     "Names are flat: all projects and namespaces share them, across the engine's networks. See --names scoped."
 )
+_CONTAINERS_FIRST_NOTICE = (
+    "On the default bridge, containers' names hide outside names, and `hostname -i` gives a virtual IP. "
+    "See --bridge-names outside."
+)
 
 
 def main(values: Values) -> int:
@@ -56,14 +60,18 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
     folders = [folder, Path(previous).parent] if previous else [folder]
     existing = next(filter(install.is_installed, folders), None)
     scoped = _wants_scoped_names(values, existing)
-    contents = _runtime_files(values, folder, scoped=scoped) if adding else {}
+    before_naming = existing and (install.has_scoped_names(existing), install.has_outside_first(existing))
+    outside_first = _wants_outside_first(values, existing)
+    contents = _runtime_files(values, folder, scoped=scoped, outside_first=outside_first) if adding else {}
     if not values.flag("--dry-run"):
         install.write(contents | ({file: after} if after != before else {}))
     old, new = (data.decode().splitlines() for data in (before, after))
     print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} is unchanged.")
     if adding:
         print(_SCOPED_NOTICE if scoped else _FLAT_NOTICE)
-        if existing and scoped != install.has_scoped_names(existing):
+        if scoped and not outside_first and name != "containerd":
+            print(_CONTAINERS_FIRST_NOTICE)
+        if before_naming and before_naming != (scoped, outside_first):
             print("Running containers keep their names until they are restarted.")
     if values.flag("--dry-run"):
         print("Nothing was written (--dry-run).")
@@ -86,7 +94,15 @@ def _wants_scoped_names(values: Values, existing: Path | None) -> bool:
     return names == install.SCOPED
 
 
-def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, bytes]:
+def _wants_outside_first(values: Values, existing: Path | None) -> bool:
+    if (first := values.one("--bridge-names")) is None:
+        return existing is None or install.has_outside_first(existing)
+    if first not in (install.OUTSIDE, install.CONTAINERS):
+        raise UsageError(f"--bridge-names takes {install.OUTSIDE} or {install.CONTAINERS}, not {first!r}")
+    return first == install.OUTSIDE
+
+
+def _runtime_files(values: Values, folder: Path, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
     """Return the runtime's file contents by path. Raises SwitchError if runc is missing or the switch is too old."""
     wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
     path, runc_option = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin", values.one("--runc")
@@ -101,7 +117,9 @@ def _runtime_files(values: Values, folder: Path, *, scoped: bool) -> dict[Path, 
         raise
     except SwitchError:
         pass  # the runtime may be installed before a switch is up
-    return install.files(folder, run_dir.control, os.path.abspath(runc), wait, scoped=scoped)
+    return install.files(
+        folder, run_dir.control, os.path.abspath(runc), wait, scoped=scoped, outside_first=outside_first
+    )
 
 
 COMMAND = Command(
@@ -112,6 +130,11 @@ COMMAND = Command(
         Option("--config", "FILE", "the engine's settings (default: its usual file in /etc)"),
         Option("--dir", "DIR", f"where to install the runtime (default: {install.FOLDER})"),
         Option("--names", "KIND", "scoped (by project and namespace) or flat (default: as installed, or else scoped)"),
+        Option(
+            "--bridge-names",
+            "KIND",
+            "outside or containers: whose names win on the default bridge (default: as installed, or else outside)",
+        ),
         Option("--runc", "FILE", "the runc or crun that it calls (default: runc on the path, or else crun)"),
         Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_DEFAULT_WAIT}s)"),
         Option("--dry-run", help="show the change, and write nothing"),

@@ -77,6 +77,7 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         host_network=owner_host_config["NetworkMode"] == "host",
         engine="docker",
         engine_dns=bool(attached - _PREDEFINED_NETWORKS),
+        has_network=bool(attached - {"host", "none"}),
     )
 
 

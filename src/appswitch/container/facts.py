@@ -37,3 +37,5 @@ class Facts:
     #: True if the engine's DNS server resolves other containers' names for it, as on a user-defined network.
     engine_dns: bool = False
     pod_uid: str = ""
+    #: True if Docker or Podman connects it to a network, which may be the default bridge.
+    has_network: bool = False

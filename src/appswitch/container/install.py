@@ -14,11 +14,12 @@ RUNTIME = "appswitch-runc"
 PROGRAMS = (RUNTIME, "appswitch-init")
 FOLDER = "/usr/local/libexec/appswitch"
 SCOPED, FLAT = "scoped", "flat"  # container names are, or are not, qualified by project or namespace
+OUTSIDE, CONTAINERS = "outside", "containers"  # whose names come first for a plain container on the default bridge
 #: The folder in which tools/build_runtime.py puts the executables.
 BUILT = Path(__file__).with_name("bin")
 
 
-def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> dict[Path, bytes]:
+def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
     """Return the files of a runtime that waits up to `wait` seconds for a switch at `control`. Raises Refusal."""
     for path in (str(folder), control, runc):
         if re.search(r'["\\]', path) or not path.isprintable():
@@ -26,7 +27,8 @@ def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> 
     if not all((BUILT / name).exists() for name in PROGRAMS):
         raise Refusal("the container runtime was not built: install gcc and libc6-dev, then reinstall AppSwitch")
     _check_private(folder)
-    settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n".encode()
+    first = OUTSIDE if outside_first else CONTAINERS
+    settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n{first}\n".encode()
     return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}
 
 
@@ -56,6 +58,11 @@ def _file(path: Path, data: bytes) -> storage.File:
 def has_scoped_names(folder: Path) -> bool:
     """Return whether this installation qualifies names by project or namespace. Older ones use flat names."""
     return _read_settings(folder)[3:4] == [SCOPED]
+
+
+def has_outside_first(folder: Path) -> bool:
+    """Return whether plain containers on the default bridge resolve names as under runc. In older ones they do not."""
+    return _read_settings(folder)[4:5] == [OUTSIDE]
 
 
 def is_installed(folder: Path) -> bool:

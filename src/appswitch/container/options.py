@@ -47,6 +47,12 @@ class ContainerOptions(NamedTuple):
     plain: bool = False  # no appswitch.* key is set
     alias: str = ""  # its name without the project, if that differs
     group_ports: Sequence[str] | None = None  # replaces `ports` while it has a group tag that was added later
+    table_first: bool = False  # despite `engine_first`, it has the switch's resolv.conf and hosts
+
+    @property
+    def has_engine_names(self) -> bool:
+        """Whether it keeps the resolv.conf that its engine has written."""
+        return self.engine_first and not self.table_first
 
     def is_stop_signal(self, signal_name: str) -> bool:
         """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
@@ -67,8 +73,11 @@ def appswitch_keys(pairs: Mapping[str, str]) -> dict[str, str]:
     return {key[len(_PREFIX) :]: value for key, value in pairs.items() if key.startswith(_PREFIX)}
 
 
-def decide(facts: Facts, *, scoped: bool = False) -> ContainerOptions:
-    """Return the container's options. Raises Refusal if a key is unknown, or a value is invalid or ambiguous."""
+def decide(facts: Facts, *, scoped: bool = False, outside_first: bool = False) -> ContainerOptions:
+    """Return the container's options. Raises Refusal if a key is unknown, or a value is invalid or ambiguous.
+
+    With `outside_first`, a plain container keeps its engine's resolv.conf and hosts on the default bridge too.
+    """
     settings = _user_settings(facts)
     for key in settings:
         if key.replace("_", "-") in ("host-port", "host-ports"):
@@ -91,6 +100,8 @@ def decide(facts: Facts, *, scoped: bool = False) -> ContainerOptions:
     except ValueError as error:
         raise Refusal(f"{_PREFIX}drain {error}") from None
     stop_signal = facts.stop_signal or facts.annotations.get("org.opencontainers.image.stopSignal", "")
+    has_engine_dns = facts.engine_dns or facts.owner.startswith(POD)
+    engine_first = scoped and (has_engine_dns or facts.has_network)
     return ContainerOptions(
         spec.request(),
         "name" in settings,
@@ -99,10 +110,11 @@ def decide(facts: Facts, *, scoped: bool = False) -> ContainerOptions:
         drain,
         stop_signal,
         scoped,
-        engine_first=scoped and (facts.engine_dns or facts.owner.startswith(POD)),
+        engine_first=engine_first,
         plain=not settings,
         alias="" if "name" in settings or name == facts.name else facts.name.lower(),
         group_ports=None if "ports" in settings else sorted(facts.published)[:_MAX_PORTS],
+        table_first=engine_first and not has_engine_dns and (bool(settings) or not outside_first),
     )
 
 

@@ -14,13 +14,12 @@ from typing import Any, NamedTuple
 from appswitch.container.options import ContainerOptions, is_name
 from appswitch.model.address import unpack
 from appswitch.model.containers import engine_tags
-from appswitch.model.containers.container import Container
+from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
 from appswitch.model.identity import Identity, Refusal, check_address, check_name, check_tags
 from appswitch.model.policy import groups
 
 #: The address of the hostname in a container that has no address of its own.
 _OWN_LOOPBACK = "127.0.1.1"
-_DEFAULT_BRIDGES = {"bridge", "podman"}
 
 Running = Sequence[tuple[Identity, Container]]
 
@@ -41,6 +40,7 @@ def place(options: ContainerOptions, base: Container, running: Running) -> Place
         exclusive=ip is None and not (options.name_given or options.owner),
         access=_access(options),
         engine_first=options.engine_first,
+        table_first=options.table_first,
         plain=options.plain,
         alias=options.alias,
         group_ports=options.group_ports,
@@ -55,7 +55,8 @@ def place(options: ContainerOptions, base: Container, running: Running) -> Place
         if not sibling.in_pod:
             if options.plain:  # without settings of its own, it takes the identity of its sibling
                 request |= {"name": identity.name, "tags": [f"{key}={value}" for key, value in identity.tags]}
-                return Placement(request, sibling._replace(id=base.id, engine_first=options.engine_first))
+                sibling = sibling._replace(engine_first=options.engine_first, table_first=options.table_first)
+                return Placement(request, sibling._replace(id=base.id))
             ports = None if options.ports is None else sorted({*options.ports, *(sibling.ports or ())})
             container = container._replace(ports=ports, exclusive=sibling.exclusive)
         if identity.name != check_name(request["name"]):
@@ -82,7 +83,7 @@ def _access(options: ContainerOptions) -> str:
 def _keeps_flat_name(request: dict[str, Any], container: Container, running: Running) -> bool:
     """Return whether a service is only on the default bridge, which belongs to no project, and its alias is free."""
     networks = {each.network for each in container.attachments}
-    if not (container.alias and networks and networks <= _DEFAULT_BRIDGES and is_name(container.alias)):
+    if not (container.alias and networks and networks <= DEFAULT_BRIDGES and is_name(container.alias)):
         return False
     has_replica = any(identity.name == check_name(request["name"]) for identity, _ in running)
     return not has_replica and _name_conflict(request | {"name": container.alias}, container, running) is None

@@ -75,6 +75,7 @@ def facts(container: str, store: Path, annotations: Document) -> Facts:
         published=list(_published_ports(network_owner)),
         internal=bool(attached) and all(network.internal for network in attached),
         engine_dns=any(network.dns for network in attached),
+        has_network=bool(attached),
     )
 
 

@@ -114,7 +114,7 @@ class DnsQueries:
         try:
             decision = self._decide(query, self._view(asker, self._find, with_reserved=True), over_tcp=over_tcp)
             is_fallback = False  # whether the container engine's DNS is asked first, and the table only if that fails
-            if isinstance(decision, Reply) and asker is not None and asker.engine_first:
+            if isinstance(decision, Reply) and asker is not None and asker.has_engine_names:
                 override = self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp)
                 is_fallback = not isinstance(override, Reply)
         except Exception as error:  # a fault in the table must not stop DNS for other programs

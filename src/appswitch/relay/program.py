@@ -40,8 +40,9 @@ class RelayProgram:
         #: Its device's descriptor (-1 once closed), and which kind of device that is, such as "tun".
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
-        #: Whether it is a container that uses its engine's resolv.conf, and sees its engine address as its own.
+        #: Whether it is a container that sees its engine address as its own, and uses its engine's resolv.conf.
         self.engine_first = self.container is not None and self.container.engine_first
+        self.has_engine_names = self.container is not None and self.container.has_engine_names
         #: The kernel's id (cookie) of its sandbox, or 0 if it is not a container.
         self.sandbox_id = 0 if self.container is None else self.container.sandbox
         #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.

@@ -339,7 +339,7 @@ def _deliver_to_socket(sock: socket.socket, client: Any, answer: bytes | None) -
 
 
 def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
-    """Return whether a container that uses its engine's resolv.conf queries a DNS server at its own address."""
+    """Return whether a container on its engine's network queries a DNS server at its own address."""
     return program.engine_first and program.may_send_from(packet.destination)
 
 

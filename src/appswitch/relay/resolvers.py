@@ -89,7 +89,7 @@ class Resolvers:
 
     def _chosen_server(self, program: RelayProgram | None, server: bytes | None, over_tcp: bool) -> bytes | Deny | None:
         """Return the server that the container asked, or a denial; None unless it uses its engine's resolv.conf."""
-        if program is None or program.container is None or not program.engine_first or server is None:
+        if program is None or program.container is None or not program.has_engine_names or server is None:
             return None
         if unpack(server) in program.container.resolvers:
             return server
@@ -119,7 +119,7 @@ class Resolvers:
         if forwarder is None or old_resolvers != resolvers:
             servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in resolvers))
             # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
-            cache = Cache(entries=0) if program.engine_first or DOCKER_DNS in resolvers else None
+            cache = Cache(entries=0) if program.has_engine_names or DOCKER_DNS in resolvers else None
             attempt = partial(self._send_from_engine, program)
             forwarder = Forwarder(self._loop, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
             self._container_forwarders[program.id] = resolvers, forwarder

@@ -155,7 +155,10 @@ class _RuntimeCall:
             _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
-        container_options = decide(facts, scoped=install.has_scoped_names(self._init.parent))
+        folder = self._init.parent
+        container_options = decide(
+            facts, scoped=install.has_scoped_names(folder), outside_first=install.has_outside_first(folder)
+        )
         config = self._join_engines_namespace(config)
         notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
         fds: list[int] = []
@@ -337,10 +340,10 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
 def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[BundleNotes, list[Document]]:
     """Create the files that replace the engine's. Returns the notes with their paths, and their mounts."""
     mounts = []
-    if not notes.options.engine_first:
+    if not notes.options.has_engine_names:
         notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
         mounts.append(_own_file(config, host_files.RESOLV_CONF, notes.resolv_conf, writable=False))
-    if not notes.options.engine_first or notes.options.request["ip"]:
+    if not notes.options.has_engine_names or notes.options.request["ip"]:
         notes = notes._replace(hosts=f"{folder}/appswitch.hosts")
         mounts.append(_own_file(config, host_files.HOSTS, notes.hosts, writable=bool(notes.facts.folder)))
     return notes, mounts

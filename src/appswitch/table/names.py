@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers import engine_tags
-from appswitch.model.containers.container import Container
+from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity, Tags, vip_behind
 from appswitch.model.policy.groups import check
@@ -105,11 +105,13 @@ def overrides_engine(table: Table, name: str, client: Identity, container: Conta
     client_sandbox = table.sandboxes.of(container)
     if match is None or client_sandbox is None:
         return False
+    # On a default bridge the engine resolves no container's name, so any answer of its servers is an outside name.
+    networks = _networks(client_sandbox) - (DEFAULT_BRIDGES if container.plain else frozenset())
     neighbours = [
         sandbox
         for sandbox in table.sandboxes.under(match.vip)
         if not (sandbox.host or sandbox.pod)
-        and _networks(client_sandbox) & _networks(sandbox)
+        and networks & _networks(sandbox)
         and engine_tags.isolation_reason(client.tags, sandbox.tags) is None
     ]
     return bool(neighbours) and (

@@ -25,12 +25,13 @@ def set_up(machine: Machine, more: dict[str, Any] | None = None) -> None:
         "containerd": "/run/containerd/containerd.sock",
         "cgroup-parent": machine.cgroup,
         "exec-opts": ["native.cgroupdriver=cgroupfs"],
-        "dns": ["127.0.0.1"],
+        "dns": ["172.17.0.1"],
         "log-level": "warn",
     }
     (machine.folder / "daemon.json").write_text(json.dumps(settings | (more or {})))
     (machine.folder / "containerd.toml").write_text(_CONTAINERD)
     machine.sh("cp daemon.json /etc/docker; containerd -l warn -c containerd.toml &>containerd.log &")
+    machine.sh("sysctl -qw net.ipv4.icmp_ratelimit=0")  # no DNS server is there, so each query is refused at once
     machine.install("docker", "--wait 80")
     machine.until("test -S /run/containerd/containerd.sock")
     start(machine)

@@ -113,10 +113,26 @@ def test_names_are_scoped_in_a_new_installation_and_change_only_by_the_flag(tmp_
     assert names() == names() == (True, True)
     assert names("--names", "flat") == names() == (False, False)
     settings = tmp_path / "runtime/settings"
-    settings.write_text(settings.read_text().removesuffix("flat\n"))  # as released versions wrote it
+    settings.write_text(settings.read_text().removesuffix("flat\noutside\n"))  # as released versions wrote it
     assert names() == names(folder="moved") == (False, False)
     assert names("--names", "scoped") == (True, True)
     assert "scoped or flat" in container(tmp_path, "install", "docker", "--names", "other").stderr
+
+
+def test_an_existing_installation_keeps_its_names_on_the_default_bridge(tmp_path: Path, monkeypatch) -> None:
+    monkeypatch.setattr(checks, "ENGINES", {"docker": ENGINES["docker"]._replace(file=str(tmp_path / "daemon.json"))})
+
+    def outside_first(*words: str) -> set[bool]:
+        said = container(tmp_path, "install", "docker", *words).stdout
+        has_note = any(finding.state == "note" for finding in checks.containers(None))
+        return {install.has_outside_first(tmp_path / "runtime"), "--bridge-names" not in said, not has_note}
+
+    assert outside_first() == {True}
+    settings = tmp_path / "runtime/settings"
+    settings.write_text(settings.read_text().removesuffix("outside\n"))  # as released versions wrote it
+    assert outside_first() == {False}
+    assert outside_first("--bridge-names", "outside") == outside_first() == {True}
+    assert "outside or containers" in container(tmp_path, "install", "docker", "--bridge-names", "x").stderr
 
 
 @pytest.mark.parametrize("engine", FILES)

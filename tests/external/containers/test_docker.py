@@ -46,11 +46,11 @@ def test_ps_shows_the_containers_own_process(docker: Machine) -> None:
     assert "httpd" in row["command"]
 
 
-def test_its_hostname_and_device_have_the_virtual_ip(docker: Machine) -> None:
+def test_with_keys_its_hostname_is_the_virtual_ip(docker: Machine) -> None:
     vip = docker.wait_service("web")[0]["vip"]
     own, *devices = docker.sh("docker exec web sh -c 'hostname -i; ip -4 -o address'").splitlines()
     assert own == vip
-    assert {line.split()[1] for line in devices} == {"lo", "as0"}
+    assert {line.split()[1] for line in devices} == {"lo", "eth0"}
 
 
 def test_data_is_not_trapped(docker: Machine) -> None:

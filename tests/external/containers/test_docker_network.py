@@ -29,6 +29,10 @@ def docker(hosts: Hosts) -> Iterator[Machine]:
         yield machine
 
 
+def vip_of_client(docker: Machine) -> str:
+    return docker.sh("docker exec client probe look_up client.appswitch")
+
+
 def reach_loopback(docker: Machine, container: str, port: int) -> None:
     """By an exec, which may begin before a busy relay knows of it."""
     wait_until(lambda: ask(docker, container, "127.0.0.1", port) == ["127.0.0.1"] * 2, docker.logs)
@@ -41,7 +45,7 @@ def test_a_published_port_shows_the_clients_real_address(docker: Machine, hosts:
 
 
 def test_containers_see_each_others_virtual_ips(docker: Machine) -> None:
-    assert ask(docker, "client", "echo", 7) == [docker.sh("docker exec client hostname -i")] * 2
+    assert ask(docker, "client", "echo", 7) == [vip_of_client(docker)] * 2
 
 
 def test_a_plain_container_reaches_an_undeclared_port_while_it_is_served(docker: Machine) -> None:
@@ -69,7 +73,7 @@ def test_an_engines_address_does_not_bypass_groups_and_link_gives_the_vip(docker
 
 
 def test_a_datagram_from_outside_cannot_pass_for_a_programs(docker: Machine) -> None:
-    vip, address = docker.sh("docker exec client hostname -i"), dockerd.address(docker, "echo")
+    vip, address = vip_of_client(docker), dockerd.address(docker, "echo")
     docker.sh(f"ip address add {vip} dev lo; ./probe send_from {vip} {address} 7; ip address del {vip}/32 dev lo")
     docker.sh(f"./probe send_from 10.77.0.1 {address} 7")
     docker.until("docker logs echo | grep 10.77.0.1")
@@ -141,7 +145,7 @@ def test_to_and_from_another_host(docker: Machine, hosts: Hosts) -> None:
     other.run([PROBE, "serve", "7"], name="far")
     docker.wait_service("far", 2)
     other.wait_service("echo", count=2)
-    assert ask(docker, "client", "far", 7) == [docker.sh("docker exec client hostname -i")] * 2
+    assert ask(docker, "client", "far", 7) == [vip_of_client(docker)] * 2
     assert other.check([PROBE, "ask", "tcp", "echo", "7"], ip="10.1.1.1").stdout.split()[0] == "10.1.1.1"
 
 

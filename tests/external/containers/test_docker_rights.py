@@ -53,14 +53,16 @@ def test_the_switch_does_not_set_options_with_its_own_rights(docker: Machine) ->
 
 
 def test_a_socket_from_outside_gives_no_access_to_the_engines_namespace(docker: Machine) -> None:
-    docker.sh(f"{RUN} -d --name reuse {BOX} probe reuse 80")
+    docker.sh(f"{RUN} -d --name reuse -l appswitch.ip=10.1.1.9 {BOX} probe reuse 80")
     docker.until(f": </dev/tcp/{dockerd.address(docker, 'reuse')}/80")
     assert "['as0']" in docker.sh("docker wait reuse; docker logs reuse")
 
 
 def test_the_switchs_files_cannot_be_written_and_it_writes_none_of_the_containers(docker: Machine) -> None:
     bait = docker.run_dir / "stats/hosts"
-    docker.sh(f"{RUN} -d --name files {BOX} sh -c 'mkdir -p {bait.parent}; touch {bait}; httpd -f'")
+    docker.sh(
+        f"{RUN} -d --name files -l appswitch.weight=1 {BOX} sh -c 'mkdir -p {bait.parent}; touch {bait}; httpd -f'"
+    )
     docker.wait_service("files")
     assert "Read-only" in docker.refusal("docker exec files sh -c 'echo >>/etc/resolv.conf'")
     # The switch goes through the programs in the order of their process ids: this one comes after the container.

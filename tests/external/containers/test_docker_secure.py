@@ -33,7 +33,7 @@ def docker(hosts):
 
 def test_containers_use_the_tunnel(docker, hosts):
     with hosts.capture() as packets:
-        assert ask(docker, "echo", "db", 7) == [docker.sh("docker exec echo hostname -i")] * 2
+        assert ask(docker, "echo", "db", 7) == [docker.sh("docker exec echo probe look_up echo.appswitch")] * 2
         for protocol in ("tcp", "udp"):
             assert hosts[1].check([PROBE, "ask", protocol, "echo", "7"], ip="10.1.1.1").stdout.startswith("10.1.1.1")
         seen = packets()
@@ -64,7 +64,10 @@ def test_a_running_container_loses_its_name(docker, hosts):
     rightful.terminate()
     admin.cli("policy", "rollback")
     admin.wait_service("echo", count=2)
-    wait_until(lambda: ask(docker, "echo", "db", 7) == [docker.sh("docker exec echo hostname -i")] * 2, docker.logs)
+    wait_until(
+        lambda: ask(docker, "echo", "db", 7) == [docker.sh("docker exec echo probe look_up echo.appswitch")] * 2,
+        docker.logs,
+    )
 
 
 def test_a_container_of_runc_cannot_use_the_tunnel(docker, hosts):

@@ -163,6 +163,10 @@ def containers(facts: HostFacts) -> Iterator[Finding]:
             yield Finding(PROBLEM, f"{engine.file} names a runtime in {folder}, which is missing", f"`{command}`")
         elif install.has_scoped_names(folder):
             yield Finding(OK, f"{name} has the runtime, with scoped names")
+            if name != "containerd" and not install.has_outside_first(folder):
+                text = f"on {name}'s default bridge, containers' names hide outside names"
+                remedy = f"`{command} --bridge-names outside` with your other options; restart the containers"
+                yield Finding(NOTE, text, remedy)
         else:
             text = f"{name} has flat names: projects and namespaces share them, and networks keep no containers apart"
             yield Finding(NOTE, text, f"`{command} --names scoped` with your other options; restart the containers")

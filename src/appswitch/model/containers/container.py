@@ -21,6 +21,8 @@ POD, PROJECT = "pod ", "project "
 DOCKER_DNS = "127.0.0.11"
 #: The name of Docker's default network.
 DOCKER_BRIDGE = "bridge"
+#: The default networks of Docker and Podman, on which the engine resolves no names.
+DEFAULT_BRIDGES = frozenset({DOCKER_BRIDGE, "podman"})
 
 
 class Attachment(NamedTuple):
@@ -81,6 +83,8 @@ class Container(NamedTuple):
     selected: bool = False
     #: Replaces `ports` while it has a `group` tag that was added later. None if `appswitch.ports` was given.
     group_ports: Sequence[str] | None = None
+    #: True if, despite `engine_first`, it has the switch's resolv.conf and hosts, so the table's names come first.
+    table_first: bool = False
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:
@@ -93,12 +97,17 @@ class Container(NamedTuple):
         return self.owner.startswith(POD)
 
     @property
+    def has_engine_names(self) -> bool:
+        """Whether it keeps its engine's resolv.conf, and the server that it addresses is asked before the table."""
+        return self.engine_first and not self.table_first
+
+    @property
     def owns_port_53(self) -> bool:
         """Whether DNS on its loopback is left alone. With an `appswitch.*` label, our names must resolve there."""
         asks_loopback = any(
             is_loopback(pack(server.partition("%")[0])) and server != DOCKER_DNS for server in self.resolvers
         )
-        return self.engine_first and (self.plain or not asks_loopback)
+        return self.engine_first and (self.plain or self.table_first or not asks_loopback)
 
     def is_port_open(self, port: int, protocol: str, tags: Tags) -> bool:
         """Return whether clients without an identity may use a port, given the container's current `tags`."""
