@@ -1,6 +1,6 @@
 """The switch's side of the protocol with `appswitch-init` (native/container/init.c).
 
-That helper is the container's first program. On our request it enters a new network namespace and installs the seccomp
+That helper is the container's first program. On our request it enters a network namespace and installs the seccomp
 filter. When the switch has registered the container, it executes the real program.
 """
 
@@ -22,6 +22,8 @@ from appswitch.model.identity import Refusal
 NAME = "appswitch-init"
 _CONFINE_REQUEST, _CREDENTIALS = struct.Struct("=6QII"), struct.Struct("=iII")
 _MFD_EXEC = 0x10
+#: The start of the helper's reply if the container's command cannot be executed.
+_BAD_COMMAND = b"exec: "
 #: Milliseconds to wait for runc to start the helper. This is less than the runtime wrapper waits for the switch.
 _START_TIMEOUT_MS = 60_000
 
@@ -58,23 +60,30 @@ def copy_from(pid: int, number: int) -> int:
         return pidfd.copy_descriptor(handle, number)
 
 
-def confine(sock: socket.socket, capabilities: list[int], runtime: socket.socket) -> tuple[int, int]:
+def confine(
+    sock: socket.socket, capabilities: list[int], runtime: socket.socket, *, shared: int | None, guarded: bool
+) -> tuple[int, int]:
     """Tell the helper to confine itself, and return its pid and the listener of its seccomp filter.
 
+    It joins the network namespace with the descriptor `shared`, if any. It creates one if that fails, or if it was
+    installed by a released version. Unless it is `guarded` by the switch's cgroup hook, it applies Landlock's rule.
     Raises Refusal if it fails or times out, or if the connection to the runtime wrapper closes first.
     """
     bpf_filter = seccomp_filter()
-    use_landlock = not features.left_out(features.LANDLOCK) and landlock.abi() >= landlock.NETWORK_ABI
+    use_landlock = not (guarded or features.left_out(features.LANDLOCK)) and landlock.abi() >= landlock.NETWORK_ABI
     poll = select.poll()
     poll.register(sock, select.POLLIN)
     poll.register(runtime, 0)  # reports only a hang-up
     request = _CONFINE_REQUEST.pack(*capabilities, profile.MARK, use_landlock, len(bpf_filter) // 8)
     try:
-        sock.send(request + bpf_filter, socket.MSG_NOSIGNAL)
+        rights = [] if shared is None else [(socket.SOL_SOCKET, socket.SCM_RIGHTS, struct.pack("i", shared))]
+        sock.sendmsg([request + bpf_filter], rights, socket.MSG_NOSIGNAL)
         poll.poll(_START_TIMEOUT_MS)
         reply, ancillary, _, _ = sock.recvmsg(256, socket.CMSG_SPACE(_CREDENTIALS.size), socket.MSG_DONTWAIT)
     except (BlockingIOError, ConnectionError):
         reply = b""
+    if reply.startswith(_BAD_COMMAND):
+        raise Refusal(f"{reply.decode(errors='replace')}: check the command and the image")
     if not reply.isdigit():  # the reply is the listener's descriptor number, or an error message
         problem = reply.decode(errors="replace").strip() or f"{NAME} has exited, or does not answer"
         raise Refusal(f"{problem}: see the container's limits and security options, or run it with runc")

@@ -100,13 +100,18 @@ def set_up(
         for path, text in inherited.items() - _read_sysctls().items():
             with suppress(OSError):  # the setting is global, or depends on another setting
                 Path(path).write_bytes(text)
-        for name, value in sysctls.items():
-            if name.startswith("net."):
-                with suppress(FileNotFoundError):  # the setting is for one of the engine's devices
-                    Path("/proc/sys", name.replace(".", "/")).write_text(value)
+        write_sysctls(sysctls)
         program_namespace = namespace_setup.populate(plan)
         Path(ports.FIRST_UNPRIVILEGED).write_bytes(inherited[ports.FIRST_UNPRIVILEGED])
         return confine.handover(listener, program_namespace, confine.diag_sockets())
+
+
+def write_sysctls(sysctls: Mapping[str, str]) -> None:
+    """Apply the network's share of a container's sysctls to the current namespace. Raises OSError."""
+    for name, value in sysctls.items():
+        if name.startswith("net."):
+            with suppress(FileNotFoundError):  # the setting is for one of the engine's devices
+                Path("/proc/sys", name.replace(".", "/")).write_text(value)
 
 
 def _read_sysctls() -> dict[str, bytes]:

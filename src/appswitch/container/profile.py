@@ -1,7 +1,7 @@
-"""Lets `appswitch-init`, our helper that runs first in a container, make four calls that seccomp may forbid.
+"""Lets `appswitch-init`, our helper that runs first in a container, make five calls that seccomp may forbid.
 
 The container's program must not gain those calls. Its seccomp profile thus allows them only with MARK as their sixth
-argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all four with MARK.
+argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all five with MARK.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from appswitch.linux.bpf.classic import FilterAssembler
 MARK, _MARK_ARGUMENT = 0x61707377, 5
 _CALLS = {
     "unshare": 272 if MACHINE == "x86_64" else 97,
+    "setns": NUMBERS.get("setns", 0),
     "landlock_create_ruleset": 444,
     "landlock_restrict_self": 446,
     "seccomp": NUMBERS.get("seccomp", 0),

@@ -35,6 +35,10 @@ class ControlGroup(NamedTuple):
     def is_session(self) -> bool:
         return (self.unit or "").startswith("session-")
 
+    def is_exclusive(self, run_dir: str) -> bool:
+        """Return whether only the switch of `run_dir` runs in this group: it is its own, or that of its service."""
+        return os.path.basename(self.path) in (directory_name(run_dir), f"{_NAME}.service")
+
     def ancestors(self) -> list[str]:
         """Return the directories of the groups above the unit, or above this group if it has none, outermost first."""
         names = self.path.strip("/").split("/")
@@ -45,29 +49,44 @@ class ControlGroup(NamedTuple):
 def own() -> ControlGroup | None:
     """Return this process's control group, or None if no cgroup v2 hierarchy is visible."""
     with suppress(OSError):
-        with open("/proc/self/cgroup", encoding="utf-8", errors="surrogateescape") as groups:
-            path = next((line[3:].rstrip("\n") for line in groups if line.startswith("0::")), None)
+        path = path_of("self")
         with open("/proc/self/mountinfo", encoding="utf-8", errors="surrogateescape") as mounts:
             for line in mounts:
                 fields = line.split()
-                if path is not None and fields[fields.index("-") + 1] == "cgroup2":
+                if path and fields[fields.index("-") + 1] == "cgroup2":
                     top, mount = fields[3].rstrip("/"), fields[4]  # the group that is mounted, and where
                     if path.startswith(f"{top}/"):
                         return ControlGroup(mount, path[len(top) :])
     return None
 
 
+def path_of(pid: int | str) -> str:
+    """Return a process's group as /proc/PID/cgroup shows it, or "" if it has none. Raises OSError."""
+    with open(f"/proc/{pid}/cgroup", encoding="utf-8", errors="surrogateescape") as groups:
+        return next((line[3:].rstrip("\n") for line in groups if line.startswith("0::")), "")
+
+
 def enter_own(group: ControlGroup, run_dir: str) -> None:
     """Move this process out of `group` into a new group for the switch of `run_dir`, if that is permitted."""
-    name = directory_name(run_dir)
     for ancestor in group.ancestors():
-        directory = f"{ancestor}/{name}"
-        try:
-            os.makedirs(directory, exist_ok=True)
-            move_into(directory)
+        if _enter(f"{ancestor}/{directory_name(run_dir)}"):
             return
-        except OSError:
-            _remove(directory)
+
+
+def enter_below(group: ControlGroup, run_dir: str) -> None:
+    """Move this process into a new group below `group`, unless that is the switch's own or belongs to systemd."""
+    if not group.is_exclusive(run_dir) and not group.path.endswith((".service", ".scope")):
+        _enter(f"{group.mount}{group.path.rstrip('/')}/{directory_name(run_dir)}")
+
+
+def _enter(directory: str) -> bool:
+    try:
+        os.makedirs(directory, exist_ok=True)
+        move_into(directory)
+    except OSError:
+        _remove(directory)
+        return False
+    return True
 
 
 def directory_name(run_dir: str) -> str:

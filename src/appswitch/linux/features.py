@@ -14,6 +14,7 @@ LANDLOCK, PASS_RIGHTS, PIDFD_THREAD = "landlock", "pass-rights", "pidfd-thread"
 USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vnet", "ptrace"
 UDP_OFFLOAD = "udp-offload"
 ACCESS = "process-access"
+SOCKET_GUARD = "socket-guard"
 #: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
 
@@ -89,7 +90,7 @@ FEATURES = {
     ),
 }
 #: Features that can be disabled, but are not worth reporting to users.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER})
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, SOCKET_GUARD})
 _left_out: frozenset[str] = frozenset()
 
 

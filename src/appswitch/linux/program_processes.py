@@ -56,6 +56,16 @@ def select(processes: list[ProcessInfo], namespaces: Collection[int], known: Col
     return selected
 
 
+def lineage(pid: int) -> list[int]:
+    """Return the pid, and those of the process's ancestors, as far as they can be read."""
+    pids: list[int] = []
+    with suppress(OSError):
+        while pid > 0 and pid not in pids:
+            pids.append(pid)
+            [pid] = procfs.stat_numbers(pid, STAT_PARENT)
+    return pids
+
+
 def socket_owners(inodes: Iterable[int]) -> dict[int, list[int]]:
     """Return the sorted pids that have each of these sockets open, by inode. Only programs' processes are searched."""
     pids: dict[int, list[int]] = {inode: [] for inode in inodes}

@@ -46,7 +46,8 @@ log = logging.getLogger("appswitch.relay")
 
 class BoundPorts:
     """`on_query` receives workers' queries about TCP listeners, which use the same socket, and a function that sends
-    the answer. `on_ports` receives a program and all the ports that it serves beyond loopback.
+    the answer. `on_ports` receives a program and all the ports that it serves beyond loopback. `owner_for` returns the
+    attached program in the network namespace of the program with an id.
     """
 
     def __init__(
@@ -59,13 +60,12 @@ class BoundPorts:
         flows: FlowTable,
         on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None],
         on_ports: Callable[[RelayProgram, list[int]], None],
+        owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
         self._loop, self._table, self._relays, self._loopback, self._flows = loop, table, relays, loopback, flows
-        self._on_query, self._on_ports = on_query, on_ports
+        self._on_query, self._on_ports, self._owner_for = on_query, on_ports, owner_for
         loopback.on_stale = self._scan_now
-        #: For each program, the cookies of the sockets that it bound to an explicit port.
-        self._explicit_cookies: dict[RelayProgram, set[int]] = {}
-        self._by_id: dict[int, RelayProgram] = {}
+        self._tracked: set[RelayProgram] = set()
         self._watched: set[RelayProgram] = set()  # those for which the kernel reports destroyed sockets
         #: The timer of each program's pending scan, and the earliest time for its next one.
         self._scan_timers: dict[RelayProgram, int] = {}
@@ -80,8 +80,8 @@ class BoundPorts:
     def attach(self, program: RelayProgram) -> None:
         """Start tracking a program. It may already have rows from an earlier relay process."""
         if program.diag is not None and program.identity is not None:
-            self._explicit_cookies[program] = {row.cookie for row in self._table.services(program.id, UDP)}
-            self._by_id[program.id] = program
+            program.explicit_cookies |= {row.cookie for row in self._table.services(program.id, UDP)}
+            self._tracked.add(program)
             self._scan_now(program)
 
     def _scan_now(self, program: RelayProgram, unconfirmed_ports: Collection[int] = ()) -> None:
@@ -94,8 +94,8 @@ class BoundPorts:
 
     def detach(self, program: RelayProgram) -> None:
         """Stop tracking a program that has ended, before its sockets are closed. The supervisor deletes its rows."""
-        if self._explicit_cookies.pop(program, None) is not None:
-            del self._by_id[program.id]
+        if program in self._tracked:
+            self._tracked.remove(program)
             self._loop.cancel(self._scan_timers.pop(program, 0))
             self._not_before.pop(program, None)
             if program in self._watched:
@@ -105,11 +105,11 @@ class BoundPorts:
 
     def on_endpoint_change(self) -> None:
         """Update every row after a change of the endpoint at which other hosts reach this relay."""
-        for program in self._explicit_cookies:
+        for program in self._tracked:
             self._scan(program)
 
     def on_retag(self, program: RelayProgram) -> None:
-        if program in self._explicit_cookies:
+        if program in self._tracked:
             self._scan(program)
 
     def catch_up(self, program: RelayProgram) -> None:
@@ -133,14 +133,18 @@ class BoundPorts:
                 case WhoListens() as question:
                     self._on_query(question, partial(self._answer, worker))
                 case WillBind() as announcement:
-                    if (program := self._by_id.get(announcement.program)) is not None:
+                    if (program := self._tracked_for(announcement.program)) is not None:
                         self._loopback.announce(program, announcement.port)
                     self._answer(worker, RelayAnswer(announcement.number, True))
-                case Bound() as bound if (program := self._by_id.get(bound.program)) is not None:
+                case Bound() as bound if (program := self._tracked_for(bound.program)) is not None:
                     if bound.announced:
                         self._loopback.bind_finished(program, bound.announced)
-                    self._explicit_cookies[program].add(bound.cookie)
+                    program.explicit_cookies.add(bound.cookie)
                     self._schedule_scan(program)
+
+    def _tracked_for(self, program_id: int) -> RelayProgram | None:
+        owner = self._owner_for(program_id)
+        return owner if owner in self._tracked else None
 
     def _answer(self, worker: str | bytes, answer: RelayAnswer) -> None:
         with suppress(OSError):  # the worker has exited
@@ -165,7 +169,7 @@ class BoundPorts:
             diag.read_notifications()
             self._loop.cancel(self._scan_timers.pop(program, 0))  # any later close schedules a new scan
             sockets = diag.bound()
-            self._explicit_cookies[program].update(sock.cookie for sock in sockets if sock.port in unconfirmed_ports)
+            program.explicit_cookies.update(sock.cookie for sock in sockets if sock.port in unconfirmed_ports)
             self._update_rows(program, sockets)
             if program in self._watched and program not in self._scan_timers:
                 self._loop.change(diag.socket.fileno(), select.EPOLLIN)
@@ -176,7 +180,7 @@ class BoundPorts:
 
     def _update_rows(self, program: RelayProgram, sockets: list[UdpSocket]) -> None:
         """Make the program's rows match those of its sockets that are services. Raises OSError if the table is full."""
-        explicit = self._explicit_cookies[program]
+        explicit = program.explicit_cookies
         explicit.intersection_update(sock.cookie for sock in sockets)
         wanted: dict[tuple[bytes, int], UdpSocket] = {}
         explicit_sockets, served = [], []

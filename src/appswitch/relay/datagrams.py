@@ -14,7 +14,7 @@ import errno
 import random
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -71,8 +71,16 @@ class UdpRouter:
     """The relay's UDP side: owns the flow table and all that uses it."""
 
     def __init__(
-        self, loop: EventLoop, table: Table, stats: Stats, kept: KeptSockets, virtual_range: str, run_dir: str
+        self,
+        loop: EventLoop,
+        table: Table,
+        stats: Stats,
+        kept: KeptSockets,
+        virtual_range: str,
+        run_dir: str,
+        owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
+        """`owner_for` returns the attached program in the network namespace of the program with an id."""
         self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._programs: dict[Owner, RelayProgram] = {}
         self._by_vip: dict[bytes, list[RelayProgram]] = {}
@@ -114,7 +122,15 @@ class UdpRouter:
             loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
         )
         self._bound_ports = BoundPorts(
-            loop, table, run_dir, relays, loopback, flows, self._listener_queries.ask, self._engine_ports.reconcile
+            loop,
+            table,
+            run_dir,
+            relays,
+            loopback,
+            flows,
+            self._listener_queries.ask,
+            self._engine_ports.reconcile,
+            owner_for,
         )
         self._local = LocalConversations(flows, loopback, self.offload, stats, self._random)
         self._sandboxes = SandboxConversations(
@@ -181,7 +197,11 @@ class UdpRouter:
         if self._table.relay("") != self._relays.endpoint:  # "" means this host
             self._table.set_relay("", self._relays.endpoint)
 
-    def attach(self, program: RelayProgram) -> None:
+    def attach(self, program: RelayProgram, predecessor: RelayProgram | None = None) -> None:
+        """Route a program's datagrams. `predecessor` has just exited, and had the same network namespace."""
+        if predecessor is not None:
+            program.explicit_cookies = predecessor.explicit_cookies
+            self.withdraw_ports(predecessor)
         if program.identity is not None:
             self._programs[program.id] = program
             self._by_vip.setdefault(program.identity.vip, []).append(program)
@@ -189,10 +209,16 @@ class UdpRouter:
                 program, self._flows.hops(program.id), self._remote, self._stats, self.offload.on_packet
             )
             self._sandboxes.attach(program)
-            self._loopback.attach(program)
+            self._loopback.attach(program, has_rules=predecessor is not None)
             self._bound_ports.attach(program)
             self.offload.attach(program)
             self._update_health(program)
+
+    def withdraw_ports(self, program: RelayProgram) -> None:
+        """Delete the rows of a program whose namespace is served as another, which lists the same ports."""
+        if rows := self._table.services(program.id, UDP):
+            with suppress(OSError):  # the disk is full; they are deleted with the program
+                self._table.delete_services(rows)
 
     def retag(self, program: RelayProgram, tags: Tags) -> None:
         if program.identity is not None:

@@ -74,10 +74,11 @@ class Loopback:
         self._retry_timers: dict[RelayProgram, int] = {}
         self._budgets: dict[RelayProgram, CpuBudget] = {}
 
-    def attach(self, program: RelayProgram) -> None:
-        """Register a program. Its bound sockets are reported later, through `set_bound`."""
+    def attach(self, program: RelayProgram, *, has_rules: bool = False) -> None:
+        """Register a program, whose sockets `set_bound` reports later. With `has_rules`, old ones may be left."""
         if program.identity is not None and program.rule_socket is not None and program.diag is not None:
-            self._add(program, Rules(program.rule_socket, used=program.identity.vip in self._previously_shared))
+            used = has_rules or program.identity.vip in self._previously_shared
+            self._add(program, Rules(program.rule_socket, used=used))
 
     def _add(self, program: RelayProgram, rules: Rules) -> None:
         assert program.identity is not None

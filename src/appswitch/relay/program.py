@@ -1,6 +1,6 @@
 """The relay's record of one program: its network device, addresses, identity and helper sockets.
 
-Each program has its own network namespace with one device, whose other end the relay reads and writes. A container also
+Each program has a network namespace with one device, whose other end the relay reads and writes. A container also
 has the namespace that its engine (Docker, Podman) made, called its sandbox. The addresses that the engine assigned
 there are its "engine addresses".
 
@@ -18,7 +18,7 @@ from contextlib import AbstractContextManager, nullcontext
 
 from appswitch.channel import messages
 from appswitch.linux import device, other_namespace
-from appswitch.linux.sockopt import SO_COOKIE
+from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
@@ -52,6 +52,8 @@ class RelayProgram:
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: For each fragmented datagram that it is sending: the conntrack entry, and the fragments so far.
         self.fragments: dict[bytes, tuple[Hop, Reassembler]] = {}
+        #: The kernel's ids of the UDP sockets that it bound to an explicit port.
+        self.explicit_cookies: set[int] = set()
         #: Whether its health check is failing.
         self.failing = False
         #: The last iteration of the event loop in which it sent packets.
@@ -85,6 +87,10 @@ class RelayProgram:
         #: Netlink sockets in its own namespace, if available: to set routing rules, and to list its UDP sockets.
         self.rule_socket = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
+        #: Identifies its network namespace, which only containers share.
+        self.namespace: bytes | int = self.id
+        if self.container is not None and message.diag is not None:
+            self.namespace = sockets[message.diag].getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
 
     @property
     def caller(self) -> Caller:

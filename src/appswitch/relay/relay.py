@@ -38,6 +38,7 @@ from appswitch.relay.pings import Pings
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.resolver_file import ResolverFile
 from appswitch.relay.resolvers import Resolvers
+from appswitch.relay.shared_devices import SharedDevices
 from appswitch.table.store import Table
 
 DNS_PORT = 53
@@ -73,10 +74,10 @@ class Relay:
         host_forwarder = Forwarder(loop, stats, upstreams, host=self._resolver_file.refresh)
         path = os.path.join(run_dir, dns_streams.SOCKET_NAME)
         self._streams = dns_streams.DnsStreams(loop, path, self._resolve_stream)
-        self._programs: dict[int, RelayProgram] = {}
+        self._programs = SharedDevices()
         self._log_limiter = LogLimiter()
         self._kept = KeptSockets(loop, control)
-        self._datagrams = UdpRouter(loop, table, stats, self._kept, virtual_range, run_dir)
+        self._datagrams = UdpRouter(loop, table, stats, self._kept, virtual_range, run_dir, self._programs.owner_for)
         gateways = self._datagrams.gateways if upstreams is None else None
         self._resolvers = Resolvers(loop, stats, host_forwarder, gateways, self._datagrams.neighbours)
         self._pings = Pings(loop, self._datagrams.neighbours)
@@ -121,7 +122,7 @@ class Relay:
         self._datagrams.affinity.close()  # first, so that the next relay process finds which server each client had
         self._datagrams.saved.close()
         self._open_queries.close()
-        for program in list(self._programs.values()):
+        for program in self._programs.owners_last():
             self._detach(program)
         self._datagrams.close()
         self._resolvers.close()
@@ -163,24 +164,40 @@ class Relay:
                     if message.answer:
                         codec.send(self._control, messages.Attached(program.id))
             case messages.SetTags(program_id, tags, request):
-                if program_id in self._programs:
-                    self._datagrams.retag(self._programs[program_id], tags)
+                if tagged := self._programs.get(program_id):
+                    self._datagrams.retag(tagged, tags)
                 self._reply_cache.clear()
                 codec.send(self._control, messages.Tagged(request))
-            case messages.DetachDevice(program_id) if program_id in self._programs:
-                self._detach(self._programs[program_id])
+            case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):
+                self._detach(ended)
                 self._resolvers.forget(program_id)
 
     def _attach(self, program: RelayProgram) -> None:
         self._resolver_file.refresh()
-        self._programs[program.id] = program
+        if self._programs.add(program):
+            self._serve(program)
+        else:
+            self._datagrams.withdraw_ports(program)
+
+    def _serve(self, program: RelayProgram, predecessor: RelayProgram | None = None) -> None:
+        """Serve a network namespace as this program. It was served as `predecessor` until that exited."""
         self._loop.watch(program.fd, select.EPOLLIN, partial(self._on_device, program))
         for sock in program.dns_sockets:
             self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_dns_socket, program, sock))
-        self._datagrams.attach(program)
+        self._datagrams.attach(program, predecessor)
 
     def _detach(self, program: RelayProgram) -> None:
-        self._programs.pop(program.id, None)
+        was_served = self._programs.owner_for(program.id) is program
+        successor = self._programs.remove(program)
+        if was_served:
+            self._stop_serving(program)
+        else:
+            os.close(program.fd)
+        program.close_sockets()
+        if successor is not None:
+            self._serve(successor, program)
+
+    def _stop_serving(self, program: RelayProgram) -> None:
         self._datagrams.detach(program)
         self._pings.detach(program)
         self._log_limiter.forget(program.id)
@@ -188,7 +205,6 @@ class Relay:
         self._drop_device(program)
         for sock in program.dns_sockets:
             self._loop.forget(sock.fileno())
-        program.close_sockets()
 
     def _drop_device(self, program: RelayProgram) -> None:
         if program.fd >= 0:
@@ -300,7 +316,7 @@ class Relay:
     def _repeat_queries(self) -> None:
         """Answer the queries that the previous process left open."""
         for program_id, query, socket_index, client, *_ in self._open_queries.take_inherited():
-            if (program := self._programs.get(program_id)) is None:
+            if (program := self._programs.owner_for(program_id)) is None:
                 continue
             if socket_index is not None:
                 self._resolve_at_socket(program, program.dns_sockets[socket_index], client, query)
@@ -319,7 +335,8 @@ class Relay:
         return True
 
     def _resolve_stream(self, query: bytes, program: int, server: bytes | None, deliver: Deliver) -> None:
-        self._queries.resolve(query, program, self._programs.get(program), server, over_tcp=True, deliver=deliver)
+        owner = self._programs.owner_for(program)
+        self._queries.resolve(query, owner.id if owner else program, owner, server, over_tcp=True, deliver=deliver)
 
 
 def _deliver_to_device(program: RelayProgram, query: packets.Packet, answer: bytes | None) -> None:

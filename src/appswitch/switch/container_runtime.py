@@ -1,7 +1,8 @@
 """The switch's side of a container's `create`, `start`, `exec` and `kill`, requested by native/container/runc.c.
 
 Each request runs in a short-lived fork of the supervisor, whose exit closes its descriptors. It asks the supervisor for
-an identity, as `appswitch run` does. An exec becomes one more program with the container's identity.
+an identity, as `appswitch run` does. An exec becomes one more program with the container's identity, and joins its
+network namespace, as the containers of a pod do.
 
 The *engine* is Docker, Podman or the like, and a *sandbox* the network namespace that it made. The *runtime* is runc.c,
 which the engine calls in place of runc. `init` is our helper that runs first in the container. A *native* container
@@ -33,6 +34,7 @@ from appswitch.container import (
     podman,
     runc,
     selinux,
+    sharing,
     spec,
 )
 from appswitch.container.facts import Facts
@@ -44,11 +46,13 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import AttachDescriptors, Drain, RegisterProgram, ServeContainer
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import NamespacePlan, SetupError
+from appswitch.linux import control_groups
 from appswitch.model import draining
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import POD, Container
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
+from appswitch.switch import network_sharing
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
 from appswitch.text import duration
@@ -83,13 +87,17 @@ class BundleNotes(NamedTuple):
         return cls(ContainerOptions(*container_options), first_fd, hosts, *more)
 
 
-def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
-    """Handle one request on the connection `fd`. `egress` is the switch's default for `--egress`."""
+def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str, guard: str) -> None:
+    """Handle one request on the connection `fd`.
+
+    `egress` is the switch's default for `--egress`. `guard` is its control group if that has the hook of
+    `linux/socket_guard.py`, or else "".
+    """
     runtime = socket.socket(fileno=fd)
     runtime.setblocking(True)
     problem, call = None, None
     try:
-        call = _RuntimeCall(runtime, run_dir, containers, egress)
+        call = _RuntimeCall(runtime, run_dir, containers, egress, guard)
         call.answer()
     except (Refusal, SwitchError, SetupError) as error:
         problem = flags_to_labels(str(error))
@@ -105,8 +113,11 @@ def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str)
 
 
 class _RuntimeCall:
-    def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
+    def __init__(
+        self, runtime: socket.socket, run_dir: RunDir, containers: list[ProgramEntry], egress: str, guard: str
+    ) -> None:
         self._runtime, self._run_dir, self._containers, self._egress = runtime, run_dir, containers, egress
+        self._guard = guard
         #: The container's config.json, once it has been read.
         self.config: Document = {}
         self._pid, _ = wire.peer_credentials(runtime)
@@ -229,10 +240,12 @@ class _RuntimeCall:
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
             # Never use a gateway; the engine may attach an outside network later.
             request["options"]["egress"] = "allow"
+        container = container._replace(guarded=self._is_guarded(container, pid))
+        sibling = network_sharing.find_sibling(request, container, self._containers, self._egress)
         # `init` has held our end of its socket pair since `create`, as the second of `init.descriptors`.
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
-            registration = self._attach(to_init, config, request, container, engine)
+            registration = self._attach(to_init, config, request, container, engine, sibling)
             if notes.hosts:
                 # On a network that isolates its containers, a link can only use their own addresses.
                 linked = [] if any(attachment.isolated for attachment in attachments) else running
@@ -247,6 +260,14 @@ class _RuntimeCall:
             for warning in registration["warnings"]:
                 self._warn(pid, warning, logged=True)
             init.release(to_init)
+
+    def _is_guarded(self, container: Container, pid: int) -> bool:
+        """Return whether the switch's cgroup hook confines the container whose first process this is."""
+        if self._guard in ("", control_groups.path_of(pid)):
+            return False
+        running = [entry.container for entry in self._containers if entry.container]
+        sees_host_processes = os.path.samefile(f"/proc/{pid}/ns/pid", f"/proc/{self._pid}/ns/pid")
+        return sharing.may_use_guard(container, running, sees_host_processes=sees_host_processes)
 
     def _programs(self) -> list[ProgramEntry]:
         return [entry for entry in self._containers if entry.container and entry.container.id == self._args.container]
@@ -270,7 +291,7 @@ class _RuntimeCall:
 
     def _exec(self, config: Document) -> None:
         programs = self._programs()
-        if not programs or (container := programs[-1].container) is None:
+        if not programs or (container := programs[0].container) is None:
             raise Refusal("the switch that served this container has stopped, so it has no network: restart it")
         path = Path(self._args.process)
         process = json.loads(path.read_bytes())
@@ -280,9 +301,9 @@ class _RuntimeCall:
         fds = init.descriptors(self._init)
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
-            request, [engine] = _request_like(programs[-1]), programs[-1].fds["engine"]
+            request, [engine] = _request_like(programs[0]), programs[0].fds["engine"]
             container = container._replace(is_exec=True)
-            registration = self._attach(to_init, config | {"process": process}, request, container, engine)
+            registration = self._attach(to_init, config | {"process": process}, request, container, engine, programs[0])
             self._warn(registration["pid"], native.exec_warning(config["process"], process))
             init.release(to_init)
 
@@ -292,10 +313,21 @@ class _RuntimeCall:
         return switch
 
     def _attach(
-        self, to_init: socket.socket, config: Document, request: wire.Message, container: Container, engine: int
+        self,
+        to_init: socket.socket,
+        config: Document,
+        request: wire.Message,
+        container: Container,
+        engine: int,
+        sibling: ProgramEntry | None,
     ) -> wire.Message:
-        """Register the process at `to_init`, and return the reply with its pid. `engine` is a socket in its sandbox."""
-        pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
+        """Register the process at `to_init`, and return the reply with its pid.
+
+        `engine` is a socket in its sandbox. It joins the network namespace of `sibling`, if it can.
+        """
+        capabilities = spec.capability_masks(config["process"])
+        shared = None if sibling is None else network_sharing.open_namespace(sibling)
+        pid, listener = init.confine(to_init, capabilities, self._runtime, shared=shared, guarded=container.guarded)
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
             register = RegisterProgram(**request, argv=argv, pid=pid, container=container)
@@ -314,7 +346,11 @@ class _RuntimeCall:
                 gateway=network.gateway(engine),
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
-            setup = network.set_up(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
+            own_sysctls = config["linux"].get("sysctl") or {}
+            if sibling is not None and network_sharing.has_joined(pid, sibling):
+                setup = network_sharing.handover(pid, listener, sibling, {} if container.is_exec else own_sysctls)
+            else:
+                setup = network.set_up(pid, listener, engine, plan, sysctls | own_sysctls)
             counts = setup.counts | {"engine": 1}
             switch.request(AttachDescriptors(device=setup.device, fds=counts), [*setup.fds, engine])
         return registration | {"pid": pid}

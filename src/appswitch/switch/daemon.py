@@ -78,6 +78,8 @@ def serve(settings: Settings, lock: int, level: int, ready: Callable[[], None]) 
     _set_up_process(settings.run_dir, level)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))
+    if os.geteuid() == 0 and (group := control_groups.own()) is not None:
+        control_groups.enter_below(group, settings.run_dir.path)  # for the socket guard, before any socket exists
     store = {"lock": StoredItem({}, [lock]), "settings": StoredItem(settings.document() | {"level": level})}
     Keeper(partial(_supervise, settings), store).start(ready)
 

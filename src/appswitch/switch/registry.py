@@ -1,6 +1,6 @@
 """The supervisor's programs and their identities. A *claim* is a program's hold on a name and virtual IP.
 
-In a cluster, `hosts` is the service table, which has the valid claims of all hosts. This module does no other I/O.
+In a cluster, `hosts` is the service table, which has the valid claims of all hosts. This module writes nothing.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
+from appswitch.linux import namespace, program_processes
 from appswitch.model import app_tags, focus, publication
 from appswitch.model.address import unpack
 from appswitch.model.containers.container import Container
@@ -65,10 +66,17 @@ class ProgramEntry:
     container: Container | None = None
     #: Whether `--egress` was given. Otherwise `options.egress` follows the setting of a switch that adopts it.
     chose_egress: bool = False
+    _namespace: int = field(default=0, compare=False, repr=False)
 
     @property
     def diags(self) -> Diags:
         return Diags(*self.fds["diags"])
+
+    @property
+    def namespace(self) -> int:
+        """The inode of its network namespace. A container shares that with its execs and its pod. Raises OSError."""
+        self._namespace = self._namespace or namespace.of_socket(self.diags.queries)
+        return self._namespace
 
     @property
     def listener(self) -> int:
@@ -89,6 +97,10 @@ class ProgramEntry:
     def declared_ports(self) -> list[Exposure | Opening]:
         """The ports of this host that its options ask for."""
         return [*self.options.expose, *self.options.open]
+
+    def has_process(self, pid: int) -> bool:
+        """Return whether a process of its network namespace is its own, and not that of a container's sibling."""
+        return self.container is None or self.pid in program_processes.lineage(pid)
 
     def opens(self, host_port: int) -> bool:
         return any(item.host_port == host_port for item in self.options.open)
@@ -332,6 +344,14 @@ class Registry:
 
     def sharing(self, vip: bytes) -> list[ProgramEntry]:
         return [entry for entry in self.attached() if entry.identity.vip == vip]
+
+    def siblings(self, entry: ProgramEntry) -> list[ProgramEntry]:
+        """Return the other attached programs in a container's network namespace."""
+        if (container := entry.container) is None:
+            return []
+        others = (other for other in self.attached() if other is not entry and other.container is not None)
+        nearby = (other for other in others if other.container and other.container.sandbox == container.sandbox)
+        return [other for other in nearby if other.namespace == entry.namespace]
 
     def programs_of(self, worker: int) -> list[ProgramEntry]:
         return [entry for entry in self.attached() if entry.worker == worker]

@@ -110,7 +110,12 @@ class BoundClients:
         return self._is_any_open(program, port, is_same)
 
     def _is_any_open(self, program: TrappedProgram, port: int, matches: Callable[[End], bool]) -> bool:
-        ports = self._by_program.get(program.number, {})
+        owners = (self._by_program[number] for number in program.members if number in self._by_program)
+        return any(self._has_open(program, ports, port, matches) for ports in owners)
+
+    def _has_open(
+        self, program: TrappedProgram, ports: dict[int, list[End]], port: int, matches: Callable[[End], bool]
+    ) -> bool:
         ends = [end for end in ports.get(port, ()) if self._ends.get(end.cookie) is end and matches(end)]
         for kind in {end.kind for end in ends}:
             live = self._open_sockets(program, kind)

@@ -133,7 +133,8 @@ class Listeners:
         return self._by_cookie.get(cookie) or self._guests.get(cookie)
 
     def on_port(self, program: TrappedProgram, port: int) -> list[Listener]:
-        return [item for item in self._by_cookie.values() if item.program == program.number and item.name[1] == port]
+        """Return the listeners on a port of the program's network namespace."""
+        return [item for item in self._by_cookie.values() if item.name[1] == port and item.program in program.members]
 
     def at_path(self, path: str) -> Listener | None:
         return next((item for item in self._all() if item.row.listener == path), None)

@@ -245,6 +245,9 @@ class WorkerLoop:
         if message.container is not None:
             assert message.engine is not None
             program.engine, program.acting_uid = EngineNetwork(message.container, message.engine), NOBODY
+            containers = (other for other in self._worker.programs.values() if other.engine is not None)
+            if sibling := next((other for other in containers if other.owns(program.diag)), None):
+                program.join(sibling)
         self._worker.programs[program.number] = program
         self._touched.attach(program)
         self._idle.programs_changed()

@@ -119,6 +119,8 @@ class TrappedProgram:
         #: worker served the program, and there may be more.
         self.connection_ports: set[int] = set()
         self.is_recovered = False
+        #: The numbers of the programs in its network namespace, including its own. They share this set.
+        self.members = {number}
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
         self.explained_ports: set[int] = set()
         #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
@@ -144,7 +146,14 @@ class TrappedProgram:
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
 
+    def join(self, other: TrappedProgram) -> None:
+        """Share the state of the ports with a program of the same network namespace."""
+        other.members.add(self.number)
+        self.members, self.connection_ports = other.members, other.connection_ports
+        self.is_recovered = other.is_recovered
+
     def close(self) -> None:
+        self.members.discard(self.number)
         if self.engine is not None:
             self.engine.close()
         self.forget_threads()
@@ -214,7 +223,7 @@ class TrappedProgram:
         finally:
             release(sock)
 
-    def owns(self, sock: View) -> bool:
+    def owns(self, sock: View | socket) -> bool:
         """Return whether a socket belongs to the program's own namespace, rather than to the host's or a nested one."""
         return namespace_of(sock) == self._namespace
 

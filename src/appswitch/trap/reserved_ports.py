@@ -100,7 +100,9 @@ class ReservedPorts:
         holding[-1].waiters.append(lambda: waiting.resume(resume))
 
     def _closing_at(self, program: TrappedProgram, port: int) -> list[_Closing]:
-        return [item for item in self._closing.values() if item.program == program.number and item.port == port]
+        # A container's port may be held for a sibling that has exited. Waiting for a stranger's does no harm.
+        at_port = (item for item in self._closing.values() if item.port == port)
+        return [item for item in at_port if item.program == program.number or program.engine is not None]
 
 
 def key_of(cookie: int) -> str:

@@ -16,6 +16,7 @@ from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ControlRequest
+from appswitch.linux import control_groups
 from support.program import DEADLINE, wait_until
 
 PATH = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin"
@@ -140,6 +141,9 @@ class Machine:
     def _remove_cgroups(self) -> bool:
         top = Path("/sys/fs/cgroup")
         found = [*top.glob(self.folder.name), *top.glob(f"*{self.cgroup}")]
+        if (own := control_groups.own()) is not None:  # the switches' groups
+            for parent in {own.mount + own.path, *own.ancestors()}:
+                found += Path(parent).glob(f"appswitch-*{self.folder.name}-*")
         for group in found:
             for path, _, _ in os.walk(group, topdown=False):
                 with suppress(OSError):

@@ -261,7 +261,9 @@ def test_a_programs_ports_are_rescanned_when_a_second_one_attaches(
     monkeypatch.setattr(BoundPorts, "_scan", lambda self, program, *_: read.append(program))
     shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
-    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing, nothing, lambda *_: None)
+    bound = BoundPorts(
+        shared.clock.timers, table, str(tmp_path), nothing, shared, nothing, nothing, lambda *_: None, nothing
+    )
     programs = [program(sockets, str(number)) for number in range(3)]
     for each in programs:
         shared.attach(each)
@@ -292,7 +294,9 @@ def test_an_announced_bind_without_a_result_is_checked_later(
 ) -> None:
     table = cast(Any, SimpleNamespace(services=lambda *_: []))
     shared, nothing = TimedLoopback(str(tmp_path)), cast(Any, None)
-    bound = BoundPorts(shared.clock.timers, table, str(tmp_path), nothing, shared, nothing, nothing, lambda *_: None)
+    bound = BoundPorts(
+        shared.clock.timers, table, str(tmp_path), nothing, shared, nothing, nothing, lambda *_: None, nothing
+    )
     one, two = (program(sockets, str(number)) for number in range(2))
     connected = [UdpSocket(port, bytes(4), port, False, True) for port in (40000, 40001)]
     cast(Any, one).diag, cast(Any, two).diag = Diag(*connected), Diag()

@@ -1,4 +1,4 @@
-"""A minimal eBPF assembler (Documentation/bpf/standardization/instruction-set.rst), used by UDP offload.
+"""A minimal eBPF assembler (Documentation/bpf/standardization/instruction-set.rst), for small programs.
 
 The output is valid only in this process, because `map` refers to a map by its descriptor.
 """
@@ -69,6 +69,12 @@ class Assembler:
         """Load a reference to the map with this descriptor, as an argument for a helper."""
         self._emit(_LDDW, destination.number | _PSEUDO_MAP_FD << 4, 0, fd)
         self._emit(0, 0, 0)
+
+    def constant(self, destination: Register, value: int) -> None:
+        """Load an unsigned 64-bit number."""
+        low, high = struct.unpack("<ii", value.to_bytes(8, "little"))
+        self._emit(_LDDW, destination.number, 0, low)
+        self._emit(0, 0, 0, high)
 
     def call(self, helper: int) -> None:
         """Call a kernel helper (bpf-helpers(7))."""

@@ -85,6 +85,8 @@ class Container(NamedTuple):
     group_ports: Sequence[str] | None = None
     #: True if, despite `engine_first`, it has the switch's resolv.conf and hosts, so the table's names come first.
     table_first: bool = False
+    #: True if the switch's cgroup hook (`linux/socket_guard.py`) confines it instead of Landlock.
+    guarded: bool = False
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:

@@ -2,18 +2,25 @@
 
 from __future__ import annotations
 
+import logging
 import os
+import signal
 from contextlib import suppress
-from functools import partial
+from functools import cache, partial
 
 from appswitch.container import init
 from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
 from appswitch.control.requests import RegisterProgram, ServeContainer
+from appswitch.linux import program_processes, socket_guard
 from appswitch.model.containers.container import Container
-from appswitch.switch import container_runtime, published_ports
+from appswitch.switch import container_runtime, network_sharing, published_ports
+from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.control import ControlClient
 from appswitch.switch.supervisor.sandboxes import SandboxTracker
+
+log = logging.getLogger("appswitch.supervisor")
 
 
 def serve_runtime(
@@ -32,12 +39,42 @@ def serve_runtime(
         entry for entry in context.registry.attached() if entry.container and not published_ports.has_exited(entry)
     ]
     fd = client.sock.fileno()
-    work = partial(container_runtime.serve, fd, context.run_dir, entries, context.registry.egress)
+    guard = _guarded_group(context.run_dir)
+    work = partial(container_runtime.serve, fd, context.run_dir, entries, context.registry.egress, guard)
+    keep = [fd for entry in entries for kind in ("engine", *network_sharing.NEEDED) for fd in entry.fds.get(kind, ())]
     try:
-        context.forks.spawn("appswitch-oci", work, [fd, *(fd for entry in entries for fd in entry.fds["engine"])])
+        context.forks.spawn("appswitch-oci", work, [fd, *keep])
     except OSError as error:
         raise SwitchError(f"the switch cannot start a process for the container ({error}): try again") from None
     context.control.drop(client)
+
+
+def _guarded_group(run_dir: RunDir) -> str:
+    """Return the switch's control group once its sockets are guarded, or "" if they cannot be."""
+    try:
+        return socket_guard.install(run_dir.path)
+    except OSError as error:
+        _warn_unguarded(error.strerror or str(error))
+        return ""
+
+
+@cache  # log each cause once
+def _warn_unguarded(cause: str) -> None:
+    log.warning(
+        "containers are confined by Landlock, so an exec cannot inspect their processes: the cgroup hook cannot be "
+        "used (%s). See docs/security.md",
+        cause,
+    )
+
+
+def resume_guard(run_dir: RunDir, entries: list[ProgramEntry]) -> None:
+    """Guard this switch's sockets for the containers that rely on that. If it cannot, end them for a restart."""
+    guarded = [entry for entry in entries if entry.container and entry.container.guarded]
+    if guarded and not _guarded_group(run_dir):
+        for entry in guarded:
+            log.error("%s is ended, because this switch cannot confine it: start it again", entry.identity.label)
+        for process in program_processes.select(program_processes.scan(), {entry.namespace for entry in guarded}):
+            program_processes.terminate(process, 0, signal.SIGKILL)
 
 
 def process_of(client: ControlClient, request: RegisterProgram) -> tuple[int, Container | None]:

@@ -15,7 +15,7 @@ from typing import NamedTuple
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
 from appswitch.kernel.layout import SocketState
-from appswitch.linux import namespace, pidfd, program_processes, sock_diag
+from appswitch.linux import pidfd, program_processes, sock_diag
 from appswitch.linux.view import View, release, view
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.switch.registry import ProgramEntry
@@ -54,14 +54,14 @@ def _states(hooks: Hooks) -> list[tuple[int, SocketState]]:
 
 def holders(wanted: Collection[int], entries: Iterable[ProgramEntry]) -> dict[int, list[Holder]]:
     """Return those of the programs that have each of these sockets, by its inode."""
-    by_namespace = {}
+    by_namespace: dict[int, list[ProgramEntry]] = {}
     for entry in entries if wanted else ():
         with suppress(OSError):
-            by_namespace[namespace.of_socket(entry.diags.queries)] = entry
+            by_namespace.setdefault(entry.namespace, []).append(entry)
     found: dict[int, list[Holder]] = {inode: [] for inode in wanted}
     for netns, pid, number, inode in program_processes.sockets_in(by_namespace):
         if inode in found:
-            found[inode].append(Holder(by_namespace[netns], pid, number, inode))
+            found[inode] += [Holder(each, pid, number, inode) for each in by_namespace[netns] if each.has_process(pid)]
     return found
 
 

@@ -92,6 +92,7 @@ class Programs:
     def resume(self) -> None:
         self._registry.resume(self._keeper.stored)
         self.sandboxes.resume()
+        containers.resume_guard(self._run_dir, self._registry.attached())
         self._worker_fds.resume()
         self.takeovers.resume()
         for entry in self._registry.entries.values():
@@ -219,7 +220,9 @@ class Programs:
         entry.fds |= (fds | self.tracers.start(entry)) if traced else fds
         client.fds = []
         entry.since = time.time()
-        if (fenced := self._isolation.worker_for(entry.identity.uid)) is None:
+        if siblings := self._registry.siblings(entry):  # they share their acceptors and ports, so also a worker
+            entry.worker, entry.fenced = siblings[0].worker, siblings[0].fenced
+        elif (fenced := self._isolation.worker_for(entry.identity.uid)) is None:
             entry.worker = self.pool.assign(entry)
         else:
             entry.worker, entry.fenced = fenced, "its user's programs have stalled workers"
@@ -372,7 +375,8 @@ class Programs:
     # Workers and the relay
 
     def on_relay_start(self) -> None:
-        for entry in self._registry.attached():
+        # The first program of a shared namespace must be the one that the previous relay served it as.
+        for entry in sorted(self._registry.attached(), key=lambda entry: entry.since):
             self._attach_to_relay(entry)
 
     def on_worker_start(self, child: Child) -> None:
@@ -383,17 +387,18 @@ class Programs:
             self._attach_to_worker(entry, again=True)
 
     def on_stall(self, child: Child, number: int, cause: str) -> None:
-        """Move a program (0 if unknown) that has stalled its worker to a dedicated worker."""
+        """Move a program (0 if unknown) that has stalled its worker to a dedicated worker, with its siblings."""
         if (worker := self._isolation.on_stall(child, number, cause)) is None:
             return
-        entry, successor = self._registry.entries[number], self._workers[worker]
-        self._worker_fds.move(number, entry.worker, worker)
-        entry.worker = worker
-        self._save(entry)
-        if successor.alive:
-            self._worker_fds.send_to(worker, successor, number)
-            self._attach_to_worker(entry, again=True)
-        else:
+        stalling, successor = self._registry.entries[number], self._workers[worker]
+        for entry in (stalling, *self._registry.siblings(stalling)):
+            self._worker_fds.move(entry.number, entry.worker, worker)
+            entry.worker, entry.fenced = worker, stalling.fenced
+            self._save(entry)
+            if successor.alive:
+                self._worker_fds.send_to(worker, successor, entry.number)
+                self._attach_to_worker(entry, again=True)
+        if not successor.alive:
             self._children.start(successor)
 
     def _save(self, entry: ProgramEntry) -> None:

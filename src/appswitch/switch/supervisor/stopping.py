@@ -105,6 +105,7 @@ def _signal(entry: ProgramEntry, mark: Mark, processes: list[ProcessInfo], now: 
     tree = []
     with suppress(OSError):
         tree = program_processes.select(processes, [namespace.of_socket(entry.diags.queries)], set(mark.original))
+    tree = [process for process in tree if process.key in mark.original or entry.has_process(process.pid)]
     alive = {process.key for process in tree}
     if (overdue_at := mark.overdue_at) is None:
         overdue_at = now + mark.grace

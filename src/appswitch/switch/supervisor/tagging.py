@@ -108,6 +108,9 @@ class Tagging:
             for entry in running
             if name in (str(entry.number), entry.identity.name, entry.identity.label, unpack(entry.identity.vip))
         ]
+        # Programs that share a network namespace must keep one identity.
+        shared = {other.number for entry in selected for other in (entry, *self._context.registry.siblings(entry))}
+        selected = [entry for entry in running if entry.number in shared]
         for entry in selected:
             if not client.is_owner_or_root and client.uid != entry.identity.uid:
                 raise SwitchError(

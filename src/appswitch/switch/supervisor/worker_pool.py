@@ -109,8 +109,11 @@ class WorkerPool:
         """Assign adopted programs to workers, in the order of their start. Starts no worker."""
         ordered, listening = sorted(entries, key=lambda entry: entry.number), self._listening()
         residents: dict[int, list[Resident]] = {index: [] for index in range(len(self._loads))}
+        by_namespace: dict[int, int] = {}  # containers that share one need the same worker
         for entry in ordered:
             entry.worker = placement.choose({index: Candidate(each) for index, each in residents.items()})
+            if entry.container is not None:
+                entry.worker = by_namespace.setdefault(entry.namespace, entry.worker)
             residents[entry.worker].append(Resident(ordered[-1].since - entry.since, entry.number in listening))
 
     def _candidates(self, new: ProgramEntry) -> dict[int, Candidate]:

@@ -1,6 +1,7 @@
 """Routes the connects that a program's BPF programs (*hooks*) could not complete, and redirected to the worker.
 
-A server on this host gets the accepted socket itself. For any other, the gateway process copies the data (`splice`).
+A server on this host gets the accepted socket itself. For any other, and for a container, the gateway process copies
+the data (`splice`).
 The program's connect() has already succeeded, so it sees a failure as a reset. A `Reach` is the decision to connect to
 a service, and `rows` are its instances.
 """
@@ -103,6 +104,8 @@ class _FallbackConnect(DetachedConnect):
         worker, port = self.worker, self.end.peer[1]
         rows = worker.balancer.order(reach, self.program)
         worker.balancer.count(rows)
+        if any(not row.remote and "sandbox" in (worker.table.program(row.program) or ()) for row in rows):
+            self._replace_socket()
         taken, full, remote_rows = offer(
             worker, rows, lambda row: ingress_delivery.deliver_to(worker, row, self._near, self._note)
         )
@@ -119,6 +122,16 @@ class _FallbackConnect(DetachedConnect):
             worker.counters.add("refused")
             worker.flows.add(flow_of(worker, self.program, *self.end.peer).refused(), self._started_at)
             self.fail(errno.ECONNREFUSED)
+
+    def _replace_socket(self) -> None:
+        """Continue on a socket of the switch's control group, because `linux/socket_guard.py` covers no other."""
+        try:
+            ours, theirs = tcp.loopback_pair()
+        except OSError:
+            self.fail(errno.ENOBUFS)
+            raise
+        splice(self.worker, self._near, ours)
+        self._near = theirs
 
     def _delivered(self, reach: Reach, row: Service) -> None:
         self.worker.counters.add("fallback")

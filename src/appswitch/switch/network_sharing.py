@@ -1,0 +1,55 @@
+"""Lets a starting container or exec join the network namespace in which its *siblings* already run.
+
+Each is still a program with a seccomp filter of its own. It gets copies of the descriptors that belong to the
+namespace, so that this outlives any one of them. `container/sharing.py` decides who may share.
+"""
+
+from __future__ import annotations
+
+import fcntl
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+from appswitch.container import network, sharing
+from appswitch.launch import confine
+from appswitch.linux import other_namespace
+from appswitch.linux.capabilities import SIOCGSKNS
+from appswitch.model.containers.container import Container
+from appswitch.switch.registry import ProgramEntry
+
+#: The kinds of a sibling's descriptors that a joining program gets copies of.
+NEEDED = ("device", "acceptors", "dns", "route")
+
+
+def find_sibling(
+    request: Mapping[str, Any], new: Container, running: Sequence[ProgramEntry], default_egress: str
+) -> ProgramEntry | None:
+    """Return the oldest running container whose namespace the new one may join."""
+    egress = request["options"].get("egress", default_egress)
+    for entry in running:
+        if entry.container is None or entry.container.is_exec or entry.options.egress != egress:
+            continue
+        if sharing.may_share(request, new, entry.identity, entry.container):
+            return entry
+    return None
+
+
+def open_namespace(sibling: ProgramEntry) -> int:
+    """Return a descriptor of the sibling's network namespace. Raises OSError."""
+    return fcntl.ioctl(sibling.fds["acceptors"][0], SIOCGSKNS)
+
+
+def has_joined(pid: int, sibling: ProgramEntry) -> bool:
+    return Path(f"/proc/{pid}/ns/net").samefile(network.namespace_path(sibling.fds["acceptors"][0]))
+
+
+def handover(pid: int, listener: int, sibling: ProgramEntry, sysctls: Mapping[str, str]) -> confine.Handover:
+    """Apply the sysctls of a process that has joined, and return its descriptors for the switch. Raises OSError."""
+    with other_namespace.of_process(pid):
+        network.write_sysctls(sysctls)
+        diags = confine.diag_sockets()
+    device, acceptors, dns, route = (sibling.fds.get(kind, []) for kind in NEEDED)
+    fds = {"listener": [listener], "device": device, "acceptors": acceptors, "diags": diags, "dns": dns, "route": route}
+    counts = {kind: len(each) for kind, each in fds.items()}
+    return confine.Handover([fd for each in fds.values() for fd in each], counts, {"kind": sibling.device})
