@@ -75,8 +75,8 @@ def test_exec_has_the_containers_loopback_and_its_own_user_and_exit_code(docker:
 
 def test_exit_codes(docker: Machine) -> None:
     docker.sh(f"{RUN} --rm {BOX} sh -c 'exit 42'", 42)
-    assert docker.sh(f"{RUN} --rm {BOX} nosuch", 127) == "appswitch: nosuch: not found in the container"
-    assert docker.sh("docker exec web /www", 126) == "appswitch: /www: Permission denied"
+    assert "nosuch: executable file not found in $PATH" in docker.sh(f"{RUN} --rm -d {BOX} nosuch", 127)
+    assert "/www: permission denied" in docker.sh("docker exec web /www", 126)
 
 
 def test_the_program_is_process_1_and_gets_signals(docker: Machine) -> None:

@@ -1,6 +1,8 @@
 """What a container may not do with runc it may not do with AppSwitch."""
 
 import json
+from collections.abc import Callable
+from pathlib import Path
 
 import pytest
 
@@ -10,6 +12,7 @@ from external.containers import dockerd
 from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
+from external.containers.probing import PROBE
 
 
 def rights(docker: Machine, run: str, options: str) -> list[str]:
@@ -34,11 +37,11 @@ def test_capabilities_descriptors_and_calls_are_those_with_runc(docker: Machine,
 
 
 def test_calls_temporarily_allowed_in_a_profile_are_blocked_again(docker: Machine) -> None:
-    names = ["unshare", "seccomp", "landlock_create_ruleset", "landlock_restrict_self"]
+    names = ["unshare", "setns", "seccomp", "landlock_create_ruleset", "landlock_restrict_self"]
     profile = {"defaultAction": "SCMP_ACT_ALLOW", "syscalls": [{"names": names, "action": "SCMP_ACT_ERRNO"}]}
     (docker.folder / "profile.json").write_text(json.dumps(profile))
     script = f"probe rights 0; probe rights {MARK}"
-    assert docker.sh(f"{RUN} --rm --security-opt seccomp=profile.json {BOX} sh -c '{script}'").count("EPERM") == 8
+    assert docker.sh(f"{RUN} --rm --security-opt seccomp=profile.json {BOX} sh -c '{script}'").count("EPERM") == 10
 
 
 def test_a_profile_that_keeps_capabilities_from_being_given_back_runs_nothing(docker: Machine) -> None:
@@ -73,9 +76,24 @@ def test_the_switchs_files_cannot_be_written_and_it_writes_none_of_the_container
     assert docker.sh(f"docker exec files cat {bait}") == ""
 
 
-def test_landlock_is_applied_where_the_kernel_has_it(docker: Machine) -> None:
-    """It shows in that an exec, which has a domain of its own, cannot look into the first process."""
-    code, _ = docker.attempt(f"docker exec $({RUN} -d {BOX}) readlink /proc/1/fd/1")
+def test_no_socket_from_the_switch_can_be_connected_elsewhere(docker: Machine, c_program: Callable[..., Path]) -> None:
+    docker.sh("docker network create --ipv6 --subnet 172.30.0.0/24 --subnet fd00:30::/64 dual")
+    docker.sh("busybox httpd -p 8099; busybox httpd -p 8098")
+    docker.sh(f"{RUN} -d --network dual --name holder {BOX} probe hold 172.30.0.1,::ffff:172.30.0.1 8099")
+    docker.until(f": </dev/tcp/{dockerd.address(docker, 'holder')}/80")
+    docker.until("docker logs holder | grep 3")
+    script = f"python3 -IS {PROBE.with_name('reconnect.py')} $(docker inspect -f {{{{.State.Pid}}}} holder)"
+    assert docker.sh(script).split() == ["EPERM"] * 3
+    # The race itself: a second thread swaps such a socket in while the kernel finishes a connect().
+    pry = f"-v {c_program('pry', '-static')}:/pry {BOX} /pry outside 1000 172.30.0.1 8099 172.30.0.1 8098"
+    assert json.loads(docker.sh(f"{RUN} --rm --network dual {pry}"))["connect"]["done"] == 0
+
+
+def test_processes_of_others_stay_out_of_reach(docker: Machine) -> None:
+    """A container with keys keeps Landlock if it sees the host's processes, so it cannot inspect them."""
+    look = f"--rm --cap-add SYS_PTRACE {BOX} readlink /proc/$(cat /run/docker.pid)/ns/net"
+    docker.refusal(f"{RUN} {look}")
+    code, _ = docker.attempt(f"{RUN} --pid host --label appswitch.name=spy {look}")
     assert code == (landlock.abi() >= landlock.NETWORK_ABI)
 
 
@@ -94,3 +112,15 @@ def test_with_a_user_namespace(engines: None) -> None:
         docker.sh(f"{RUN} -d --name web -p 8080:80 {HTTPD}")
         assert docker.until("curl -s http://127.0.0.1:8080/") == "hello"
         assert docker.sh("docker exec web wget -qO- http://web/") == "hello"
+
+
+def test_without_the_cgroup_hook_landlock_applies(docker: Machine) -> None:
+    """It shows in that an exec, which has a domain of its own, cannot look into the first process."""
+    docker.sh(f"docker ps -aq | xargs -r docker rm -f; {RUN} -d --name guarded {BOX}; appswitch down --force")
+    docker.sh("APPSWITCH_WITHOUT=socket-guard appswitch up")
+    assert docker.sh("docker wait guarded") == "137"  # nothing would confine it
+    docker.sh(f"{RUN} -d --name locked {HTTPD}")
+    docker.until("docker exec locked netstat -ltn | grep ':80 '")
+    code, _ = docker.attempt("docker exec locked readlink /proc/1/fd/1")
+    assert code == (landlock.abi() >= landlock.NETWORK_ABI)
+    assert "confined by Landlock" in docker.sh("appswitch logs")

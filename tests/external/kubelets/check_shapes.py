@@ -14,8 +14,6 @@ from external.kubelets.workloads import Namespace
 EXCEPTIONS = {
     # Groups hold at a pod's address and through its Service. runc ignores them.
     "group_at_pod_address": [FAILED] * 3,
-    # A debug container reaches its target's loopback, but can neither enter its root nor list its listeners.
-    "debug_container": ["web", FAILED, "0"],
 }
 RUNTIMES = ("runc", "appswitch")
 Runs = dict[tuple[str, str], Future[Any]]

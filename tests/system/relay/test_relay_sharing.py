@@ -38,6 +38,7 @@ class Standing:
         self.name, self.rule_socket = name, route
         self.identity, self.diag, self.id = SimpleNamespace(vip=VIP), object(), name
         self.sandbox_id, self.engine_addresses, self.engine_first = 0, (), False
+        self.explicit_cookies: set[int] = set()
 
     def shares_address(self, other: object, destination: bytes) -> bool:
         return True

@@ -162,8 +162,8 @@ def rights(mark):
         print(users.read())
     print(os.listdir("/proc/self/fd"), sorted(item for item in os.environ.items() if item[0] != "HOSTNAME"))
     libc = ctypes.CDLL(None, use_errno=True)
-    for number in (272, 317, 444, 446):  # unshare, seccomp and Landlock's, with arguments that none takes
-        libc.syscall(*map(ctypes.c_long, (number, -1, -1, -1, 0, 0, int(mark))))
+    for number in (272, 308, 317, 444, 446):  # unshare, setns, seccomp and Landlock's, with arguments that none takes
+        libc.syscall(*map(ctypes.c_long, (number, -1, 1 if number == 308 else -1, -1, 0, 0, int(mark))))
         print(number, errno.errorcode[ctypes.get_errno()])
 
 
@@ -180,6 +180,15 @@ def reuse(port):
         sock.bind(("", 9999))
     finally:
         print(sorted(_devices(sock)))
+
+
+def hold(host, port):
+    """Keep a connection to each of these addresses, and those of all clients at port 80."""
+    held = [socket.create_connection((address, int(port))) for address in host.split(",")]
+    listener = socket.create_server(("", 80))
+    while True:
+        held.append(listener.accept()[0])
+        print(len(held), flush=True)
 
 
 def _devices(sock):

@@ -1,0 +1,111 @@
+"""A container, its execs and the containers that join it are one network. `make test-compose` compares it with runc."""
+
+import json
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+
+import pytest
+
+from external.containers import dockerd
+from external.containers.dockerd import HTTPD, RUN
+from external.containers.images import BOX
+from external.containers.machine import Machine
+from external.containers.probing import ask
+from support import needs
+from support.modes import MYSELF, Person
+from support.program import wait_until
+from support.released import Versions
+
+#: A port in the kernel's ephemeral range, which is a service only because it was bound explicitly.
+HIGH_PORT = 51820
+
+
+@pytest.fixture(scope="module")
+def docker(engines: None) -> Iterator[Machine]:
+    with Machine() as machine:
+        machine.up("--workers 2")
+        dockerd.set_up(machine)
+        machine.sh("docker network create --subnet 172.30.0.0/24 front")
+        yield machine
+
+
+def namespace(docker: Machine, container: str) -> str:
+    return docker.sh(f"readlink /proc/$(docker inspect -f {{{{.State.Pid}}}} {container})/ns/net")
+
+
+def exec_namespace(docker: Machine, container: str) -> str:
+    return docker.sh(f"docker exec {container} readlink /proc/self/ns/net")
+
+
+def test_an_exec_sees_the_containers_sockets_and_processes(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --network front --name web {HTTPD}")
+    docker.wait_service("web")
+    script = "echo logged >/proc/1/fd/1; netstat -ltn | grep -c ':80 '; httpd -p 80; wget -qO- web"
+    seen = docker.sh(f'docker exec web sh -c "exec 2>&1; {script}"').splitlines()
+    assert seen == ["1", "httpd: bind: Address already in use", "hello"]
+    docker.until("docker logs web | grep logged")
+    # The port of an exec is free for the container as soon as that has closed it.
+    listen = "import os, socket; socket.create_server(('', 81)).close(); os.system('touch /tmp/closed; sleep inf')"
+    docker.sh(f'docker exec -d web python3 -IS -c "{listen}"')
+    docker.sh("docker exec web sh -c 'until [ -e /tmp/closed ]; do sleep 0.1; done; httpd -p 81'")
+
+
+def test_the_network_outlives_its_first_container(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --network front --name first {BOX}; {RUN} -d --network front --name client {BOX}")
+    docker.sh(f"{RUN} -d --network container:first --name second {BOX} probe serve {HIGH_PORT}")
+    assert namespace(docker, "first") == namespace(docker, "second")
+    first, _ = (row["id"] for row in docker.ask("ps") if row["name"] == "first")
+
+    def wait_for_ports() -> None:
+        def protocols() -> list[str]:
+            running = {row["id"] for row in docker.ask("ps")}
+            rows = [row for row in docker.ask("services") if row["port"] == HIGH_PORT]
+            return sorted(row["protocol"] if row["program"] in running else "stale" for row in rows)
+
+        wait_until(lambda: protocols() == ["tcp", "udp"], lambda: f"one row of each: {protocols()}")
+
+    wait_for_ports()
+    assert ask(docker, "first", "127.0.0.1", HIGH_PORT) == ["127.0.0.1"] * 2
+    tagged = json.loads(docker.sh(f"appswitch tag {first} tier=1 -o json"))
+    assert len(tagged) == 2
+    docker.sh(f"appswitch stop --program {first}; docker wait first")
+    assert docker.sh("docker inspect -f {{.State.Running}} second") == "true"
+    [vip] = {row["vip"] for row in docker.ask("ps") if row["name"] == "first"}
+    for step in ("true", "appswitch up --upgrade"):
+        docker.sh(step)
+        wait_for_ports()
+        assert all(answer[0].isdigit() for answer in ask(docker, "client", vip, HIGH_PORT))
+        assert docker.sh("docker exec second probe look_up client")[0].isdigit()
+
+
+def test_a_container_with_another_identity_has_its_own_network(docker: Machine) -> None:
+    """Its datagrams would otherwise pass as the other's."""
+    docker.sh(f"{RUN} -d --network front --name open {HTTPD}")
+    docker.sh(f"{RUN} -d --network container:open --name closed --label appswitch.egress=deny {BOX}")
+    assert namespace(docker, "open") != namespace(docker, "closed") == exec_namespace(docker, "closed")
+
+
+def test_containers_of_a_released_version_keep_running(
+    docker: Machine, appswitch_command: Callable[[Person], Path], public: Path
+) -> None:
+    old, source = Versions(appswitch_command, public, "0.3.0").released(MYSELF), public / "released-0.3.0"
+    needs.extract(source, "0.3.0", "native/container", "tools/build_runtime.py")
+    subprocess.run([sys.executable, source / "tools/build_runtime.py"], check=True)
+    docker.sh("docker ps -aq | xargs -r docker rm -f; appswitch down --force")
+    docker.use(docker.folder / "old")
+    docker.sh(f"APPSWITCH_WITHOUT=core {old} up; {old} container install docker --dir $PWD/runtime --wait 80")
+    docker.sh(f"{RUN} -d --network front --name app {BOX} probe serve 80")
+    for name, port in (("stays", 81), ("restarts", 82)):
+        docker.sh(f"{RUN} -d --network container:app --name {name} {BOX} probe serve {port}")
+    docker.wait_service("app", 6)
+    docker.sh("appswitch up --upgrade")
+    assert ask(docker, "app", "127.0.0.1", 81) == ["127.0.0.1"] * 2  # still with the released runtime
+    docker.install("docker", "--wait 80")
+    assert exec_namespace(docker, "stays") == namespace(docker, "stays") != namespace(docker, "app")
+    docker.sh("docker restart -t 0 restarts")
+    docker.wait_service("app", 6)
+    assert namespace(docker, "restarts") == namespace(docker, "app")
+    for container, port in (("restarts", 80), ("restarts", 81), ("stays", 82)):
+        assert ask(docker, container, "127.0.0.1", port) == ["127.0.0.1"] * 2
