@@ -3,6 +3,7 @@
 They are recorded next to the run directory when a switch stops, or when the next one finds that it crashed. Pids are
 reused, and a program's first process may exit before the others. So a program is recognised by its network namespace,
 which has its virtual IP, and by having started before the record was written.
+The next switch kills the containers among them, so that their engine restarts them.
 """
 
 from __future__ import annotations
@@ -10,9 +11,10 @@ from __future__ import annotations
 import faulthandler
 import json
 import os
+import signal
 import socket
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any
 
@@ -20,10 +22,11 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import procfs, program_cgroup, storage
 
 #: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
+#: A container's row also has `sandbox`, and `killed` once a switch has killed it.
 Row = dict[str, Any]
 
 #: The fields of a program's record that are saved.
-_SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since")
+_SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since", "sandbox")
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 REMEDY = "runs without network, because its switch has stopped: restart it"
 
@@ -39,7 +42,7 @@ def save_survivors(run_dir: RunDir, *, crashed: bool = False) -> None:
 
 def running(run_dir: RunDir) -> list[Row]:
     """Return the recorded programs that still have a process, each with a current `pid`."""
-    if not (saved := _read(run_dir)):
+    if not (saved := [row for row in _read(run_dir) if not row.get("killed")]):
         return []
     namespaces = _namespaces()
     survivors = []
@@ -56,13 +59,41 @@ def forget(run_dir: RunDir, namespaces: set[int]) -> None:
     _write(run_dir, [row for row in _read(run_dir) if row["net"] not in namespaces])
 
 
+def kill_containers(run_dir: RunDir, adopted: Collection[int]) -> list[Row]:
+    """Kill the recorded containers, except those in the `adopted` network namespaces. Return their rows.
+
+    SIGKILL makes the exit a failure. After SIGTERM, an engine could take the container's work for complete.
+    """
+    rows = [row for row in running(run_dir) if row["net"] not in adopted]
+    if not (containers := [row for row in rows if "sandbox" in row]):
+        return []
+    namespaces = _namespaces()
+    for row in containers:
+        for pid in namespaces.get(row["net"], ()):
+            _kill(pid, row["net"])
+        row["killed"] = True
+    with suppress(OSError):
+        _write(run_dir, rows)
+    return containers
+
+
+def _kill(pid: int, net: int) -> None:
+    """Kill the process if it is still in this network namespace."""
+    with suppress(OSError), open(os.pidfd_open(pid), "rb", buffering=0) as process:
+        if procfs.network_namespace(pid) == net:
+            signal.pidfd_send_signal(process.fileno(), signal.SIGKILL)
+
+
 def startup_note(run_dir: RunDir, before: int) -> str:
     """Return the text that `up` appends to its output. `before` is the number of such programs before it started."""
     remaining = len(running(run_dir)) if before else 0
-    adopted = f" It has adopted programs of an earlier switch ({before - remaining})." if before > remaining else ""
-    if not remaining:
-        return adopted
-    return f"{adopted} Programs of an earlier switch run without network ({remaining}): see `appswitch ps`."
+    killed = sum("killed" in row for row in _read(run_dir))
+    notes = {
+        " It has adopted programs of an earlier switch ({}).": before - remaining - killed,
+        " It has killed containers that had lost their network ({}), so that their engine can restart them.": killed,
+        " Programs of an earlier switch run without network ({}): see `appswitch ps`.": remaining,
+    }
+    return "".join(text.format(count) for text, count in notes.items() if count > 0)
 
 
 def match(
@@ -80,13 +111,19 @@ def match(
     unmatched, matched = list(records), []
     for any_process in (False, True):  # programs whose first process still runs are matched first
         for record in unmatched.copy():
+            if any_process and "sandbox" in record:
+                continue  # a container ends with its first process, and a wrong match would kill another program
             for net, pids in free.items():
                 if (any_process or record["pid"] in pids) and has_address(next(iter(pids)), record["vip"]):
                     del free[net]
                     unmatched.remove(record)
-                    matched.append({key: record[key] for key in _SAVED_FIELDS} | {"net": net, "until": now})
+                    matched.append(_saved(record) | {"net": net, "until": now})
                     break
     return matched
+
+
+def _saved(record: Row) -> Row:
+    return {key: record[key] for key in _SAVED_FIELDS if key != "sandbox" or key in record}
 
 
 def _records(run_dir: RunDir) -> list[Row]:
@@ -95,7 +132,7 @@ def _records(run_dir: RunDir) -> list[Row]:
     from appswitch.table.store import read_programs
 
     try:
-        return [{key: record[key] for key in _SAVED_FIELDS} for record in read_programs(run_dir.table)]
+        return [_saved(record) for record in read_programs(run_dir.table)]
     except (lmdb.Error, KeyError, ValueError):
         return []
 

@@ -98,13 +98,16 @@ def _start_standby(context: SupervisorContext, snapshot: Snapshot, run_dir: RunD
 
 def adopt_programs(context: SupervisorContext, programs: Programs, settings: Settings) -> None:
     """Take over a standby's programs, after the policy is loaded and the start cannot fail, before serving clients."""
+    adopted: set[int] = set()
     try:
         snapshot = _fetch(context.run_dir)
     except (OSError, ValueError, SwitchError) as error:
         log.error("cannot adopt the programs of the previous switch: %s", error)
     else:
         if snapshot is not None:
-            _register(context, programs, snapshot, settings)
+            adopted = _register(context, programs, snapshot, settings)
+    for row in unserved_programs.kill_containers(context.run_dir, adopted):
+        log.warning("killed the container %s (process %d), which had lost its network", row["name"], row["pid"])
     for row in unserved_programs.running(context.run_dir):
         log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
 
@@ -139,8 +142,8 @@ def _fetch(run_dir: RunDir) -> Snapshot | None:
     return snapshot
 
 
-def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot, settings: Settings) -> None:
-    """Store the programs in the keeper, then resume them as after a supervisor's crash."""
+def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot, settings: Settings) -> set[int]:
+    """Store the programs in the keeper, and resume them as after a supervisor's crash. Return their namespaces."""
     keeper, workers = context.keeper, context.roles.workers
     entries = entries_of(snapshot.items)
     keeper.put("numbers", snapshot.items["numbers"].document)  # the next program's number
@@ -167,6 +170,8 @@ def _register(context: SupervisorContext, programs: Programs, snapshot: Snapshot
     for worker in workers:
         programs.on_worker_start(worker)
     programs.pool.start_needed()
+    namespaces = {namespace.of_socket(entry.diags.queries) for entry in entries}
     with suppress(OSError):
-        unserved_programs.forget(context.run_dir, {namespace.of_socket(entry.diags.queries) for entry in entries})
+        unserved_programs.forget(context.run_dir, namespaces)
     log.info("adopted %d programs of the previous switch", len(entries))
+    return namespaces
