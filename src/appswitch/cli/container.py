@@ -12,9 +12,10 @@ import shlex
 import shutil
 from pathlib import Path
 
+from appswitch.cli.main import warn
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
-from appswitch.container import install
-from appswitch.container.engine_settings import ENGINES, edited, installed
+from appswitch.container import containerd, install
+from appswitch.container.engine_settings import ENGINES, edited, installed, runc_of
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
 from appswitch.model.identity import Refusal
@@ -48,25 +49,39 @@ def main(values: Values) -> int:
 def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
     """Add the runtime to the settings of the engine `name`, or remove it, and print what has changed."""
     engine = ENGINES[name]
-    file = Path(os.path.realpath(values.one("--config") or engine.file))
+    file = Path(os.path.abspath(values.one("--config") or engine.file))
     folder = Path(os.path.realpath(values.one("--dir") or install.FOLDER))
-    before = file.read_bytes() if file.exists() else b""
+    runtime = str(folder / install.RUNTIME) if adding else None
+    program = _find_containerd(values) if adding and name == "containerd" else None
     try:
-        after = edited(engine, before, str(folder / install.RUNTIME) if adding else None)
-        previous = installed(engine, before)
+        before = containerd.read_files(file) if name == "containerd" else _read_file(file)
+        if name == "containerd":
+            after, default_runtime = containerd.plan(file, runtime, program)
+        else:
+            after, default_runtime = {path: edited(engine, data, runtime) for path, data in before.items()}, {}
+        previous = next(filter(None, (installed(engine, data) for data in before.values())), None)
     except ValueError as error:
         raise SwitchError(f"{file} cannot be changed ({error}): fix it, then try again") from None
+    changed = {path: data for path, data in after.items() if data != before[path]}
     # An existing installation keeps its naming mode (scoped or flat), even if the runtime moves to another folder.
     folders = [folder, Path(previous).parent] if previous else [folder]
     existing = next(filter(install.is_installed, folders), None)
     scoped = _wants_scoped_names(values, existing)
     before_naming = existing and (install.has_scoped_names(existing), install.has_outside_first(existing))
     outside_first = _wants_outside_first(values, existing)
-    contents = _runtime_files(values, folder, scoped=scoped, outside_first=outside_first) if adding else {}
+    runc = _find_runc(values, runc_of(default_runtime), existing) if adding else ""
+    contents = _runtime_files(values, folder, runc, scoped=scoped, outside_first=outside_first) if adding else {}
     if not values.flag("--dry-run"):
-        install.write(contents | ({file: after} if after != before else {}))
-    old, new = (data.decode().splitlines() for data in (before, after))
-    print("\n".join(difflib.unified_diff(old, new, str(file), str(file), lineterm="")) or f"{file} is unchanged.")
+        with install.tentatively(contents | changed):
+            if program and runtime:
+                containerd.verify(file, runtime, program, default_runtime)
+    for path, data in changed.items():
+        old, new = before[path].decode().splitlines(), data.decode().splitlines()
+        print("\n".join(difflib.unified_diff(old, new, str(path), str(path), lineterm="")))
+    if not changed:
+        print(f"{file} is unchanged.")
+    if adding and name == "containerd" and not program:
+        warn("containerd is not on the path, so these settings are not verified: give it with --containerd")
     if adding:
         print(_SCOPED_NOTICE if scoped else _FLAT_NOTICE)
         if scoped and not outside_first and name != "containerd":
@@ -76,7 +91,7 @@ def _configure_engine(values: Values, name: str, *, adding: bool) -> None:
     if values.flag("--dry-run"):
         print("Nothing was written (--dry-run).")
         return
-    if engine.reload and after != before:
+    if engine.reload and changed:
         print(f"To reload the engine: sudo {engine.reload}")
     if adding:
         config = f" --config {shlex.quote(str(file))}" if values.one("--config") else ""
@@ -102,13 +117,40 @@ def _wants_outside_first(values: Values, existing: Path | None) -> bool:
     return first == install.OUTSIDE
 
 
-def _runtime_files(values: Values, folder: Path, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
-    """Return the runtime's file contents by path. Raises SwitchError if runc is missing or the switch is too old."""
-    wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
-    path, runc_option = f"{os.environ.get('PATH') or os.defpath}:/usr/sbin", values.one("--runc")
-    runc = shutil.which(runc_option or "runc", path=path) or shutil.which(runc_option or "crun", path=path)
+def _read_file(file: Path) -> dict[Path, bytes]:
+    return {Path(os.path.realpath(file)): file.read_bytes() if file.exists() else b""}
+
+
+def _find_containerd(values: Values) -> str | None:
+    given = values.one("--containerd")
+    program = shutil.which(given or "containerd", path=_search_path())
+    if given and program is None:
+        raise SwitchError(f"{given} is not a program: give containerd's path with --containerd")
+    return program and os.path.abspath(program)
+
+
+def _find_runc(values: Values, engines_choice: str, existing: Path | None) -> str:
+    """Return the path of the OCI runtime to call. `engines_choice` is the one that the engine calls by default."""
+    path, given = _search_path(), values.one("--runc")
+    chosen = shutil.which(engines_choice, path=path) if engines_choice else None
+    if chosen and not given and os.path.basename(chosen) != install.RUNTIME:
+        if existing is None or install.runc_of(existing) == chosen:
+            return os.path.abspath(chosen)
+        # Running containers need the runtime that has created them.
+        warn(f"the engine's default runtime calls {chosen}: give that with --runc when no container uses ours")
+    runc = shutil.which(given or "runc", path=path) or shutil.which(given or "crun", path=path)
     if runc is None or os.path.basename(runc) == install.RUNTIME:
         raise SwitchError("runc is not found: install it or crun, or give its path with --runc")
+    return os.path.abspath(runc)
+
+
+def _search_path() -> str:
+    return f"{os.environ.get('PATH') or os.defpath}:/usr/sbin"
+
+
+def _runtime_files(values: Values, folder: Path, runc: str, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
+    """Return the runtime's file contents by path. Raises SwitchError if the switch is too old."""
+    wait = math.ceil(values.seconds("--wait", _DEFAULT_WAIT, _MAX_WAIT)) if values.one("--wait") else _DEFAULT_WAIT
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
     paths.check_path(run_dir)
     try:
@@ -117,9 +159,7 @@ def _runtime_files(values: Values, folder: Path, *, scoped: bool, outside_first:
         raise
     except SwitchError:
         pass  # the runtime may be installed before a switch is up
-    return install.files(
-        folder, run_dir.control, os.path.abspath(runc), wait, scoped=scoped, outside_first=outside_first
-    )
+    return install.files(folder, run_dir.control, runc, wait, scoped=scoped, outside_first=outside_first)
 
 
 COMMAND = Command(
@@ -135,7 +175,10 @@ COMMAND = Command(
             "KIND",
             "outside or containers: whose names win on the default bridge (default: as installed, or else outside)",
         ),
-        Option("--runc", "FILE", "the runc or crun that it calls (default: runc on the path, or else crun)"),
+        Option(
+            "--runc", "FILE", "the runc or crun that it calls (default: containerd's default, else runc, else crun)"
+        ),
+        Option("--containerd", "FILE", "the containerd that reads and verifies its settings (default: on the path)"),
         Option("--wait", "TIME", f"how long a container waits for a switch that is not up (default: {_DEFAULT_WAIT}s)"),
         Option("--dry-run", help="show the change, and write nothing"),
         RUN_DIR,

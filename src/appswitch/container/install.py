@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from appswitch.linux import storage
@@ -46,6 +48,23 @@ def write(contents: dict[Path, bytes]) -> None:
     """Replace all of these files or none of them. Existing files keep their owner and mode. Raises OSError."""
     # The suffix is not ".new", because an administrator may use that for a copy of an engine's settings.
     storage.write_all([_file(path, data) for path, data in contents.items()], 0o755, f".appswitch-{os.getpid()}")
+
+
+@contextmanager
+def tentatively(contents: dict[Path, bytes]) -> Iterator[None]:
+    """Write these files, and restore them if the block raises an exception. Raises OSError."""
+    old = {path: path.read_bytes() for path in contents if path.exists()}
+    new_folders = {folder for path in contents for folder in path.parents if not folder.exists()}
+    write(contents)
+    try:
+        yield
+    except BaseException:
+        write(old)
+        for path in contents.keys() - old.keys():
+            path.unlink()
+        for folder in sorted(new_folders, reverse=True):
+            folder.rmdir()
+        raise
 
 
 def _file(path: Path, data: bytes) -> storage.File:

@@ -11,13 +11,14 @@ from pathlib import Path
 from appswitch import __version__
 from appswitch.cli import autostart, which_switch
 from appswitch.cli.checks import NOTE, OK, PROBLEM, Finding, HostFacts, from_message
-from appswitch.container import install
+from appswitch.container import containerd, install
 from appswitch.container.engine_settings import ENGINES, installed
 from appswitch.control import capabilities
 from appswitch.control.errors import SwitchError
 from appswitch.kernel import hooks
 from appswitch.launch import namespace_setup, outer_listener
 from appswitch.linux import access, control_groups, features, libc, probe, program_cgroup
+from appswitch.model.identity import Refusal
 from appswitch.switch import daemon, membership
 from appswitch.switch.policy import health
 from appswitch.trap import core
@@ -151,8 +152,10 @@ def containers(facts: HostFacts) -> Iterator[Finding]:
     """Check that the runtime's files exist, and that container names are scoped by project or namespace."""
     for name, engine in ENGINES.items():
         try:
-            runtime = installed(engine, Path(engine.file).read_bytes())
-        except (OSError, ValueError):  # the engine is not installed, or only root may read its settings
+            file = Path(engine.file)
+            contents = containerd.read_files(file).values() if name == "containerd" else [file.read_bytes()]
+            runtime = next(filter(None, (installed(engine, data) for data in contents)), None)
+        except (OSError, ValueError, Refusal):  # the engine is not installed, or only root may read its settings
             continue
         if runtime is None:
             continue
