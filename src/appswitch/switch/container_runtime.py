@@ -52,7 +52,7 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.containers.container import POD, Container
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
-from appswitch.switch import network_sharing
+from appswitch.switch import network_sharing, socket_mirror
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
 from appswitch.text import duration
@@ -305,6 +305,8 @@ class _RuntimeCall:
             container = container._replace(is_exec=True)
             registration = self._attach(to_init, config | {"process": process}, request, container, engine, programs[0])
             self._warn(registration["pid"], native.exec_warning(config["process"], process))
+            with suppress(OSError):  # it runs all the same, and lists no connections
+                socket_mirror.start(registration["pid"], self._run_dir.state)
             init.release(to_init)
 
     def _switch(self) -> client.ControlConnection:

@@ -52,9 +52,22 @@ def test_an_exec_sees_the_containers_sockets_and_processes(docker: Machine) -> N
     docker.sh("docker exec web sh -c 'until [ -e /tmp/closed ]; do sleep 0.1; done; httpd -p 81'")
 
 
+def test_an_exec_sees_connections_until_they_end(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --network front --name drains {BOX} probe serve 80")
+    docker.wait_service("drains", 2)
+    docker.sh(f"{RUN} -d --network front --name holds {BOX} probe hold drains 80")
+    count = "netstat -tn | grep -c ESTABLISHED"
+    assert docker.until(f"docker exec drains {count}") == "1"
+    docker.sh(f"docker exec -d drains sh -c '{count} >/tmp/first; while {count}; do sleep 0.1; done; touch /tmp/end'")
+    assert docker.until("docker exec drains grep . /tmp/first") == "1"
+    docker.sh("docker kill holds; docker exec drains sh -c 'until [ -e /tmp/end ]; do sleep 0.1; done'")
+
+
 def test_the_network_outlives_its_first_container(docker: Machine) -> None:
-    docker.sh(f"{RUN} -d --network front --name first {BOX}; {RUN} -d --network front --name client {BOX}")
-    docker.sh(f"{RUN} -d --network container:first --name second {BOX} probe serve {HIGH_PORT}")
+    stoppable = BOX + " sh -c 'trap exit TERM; {} & wait'"
+    docker.sh(f"{RUN} -d --network front --name first {stoppable.format('sleep inf')}")
+    docker.sh(f"{RUN} -d --network container:first --name second {stoppable.format(f'probe serve {HIGH_PORT}')}")
+    docker.sh(f"{RUN} -d --network front --name client {BOX}")
     assert namespace(docker, "first") == namespace(docker, "second")
     first, _ = (row["id"] for row in docker.ask("ps") if row["name"] == "first")
 

@@ -4,6 +4,7 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
+import build_bpf
 import pytest
 
 from appswitch.container.profile import MARK
@@ -13,6 +14,7 @@ from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 from external.containers.probing import PROBE
+from support import needs
 
 
 def rights(docker: Machine, run: str, options: str) -> list[str]:
@@ -77,13 +79,18 @@ def test_the_switchs_files_cannot_be_written_and_it_writes_none_of_the_container
 
 
 def test_no_socket_from_the_switch_can_be_connected_elsewhere(docker: Machine, c_program: Callable[..., Path]) -> None:
+    needs.need("clang")
+    build_bpf.build()
     docker.sh("docker network create --ipv6 --subnet 172.30.0.0/24 --subnet fd00:30::/64 dual")
     docker.sh("busybox httpd -p 8099; busybox httpd -p 8098")
     docker.sh(f"{RUN} -d --network dual --name holder {BOX} probe hold 172.30.0.1,::ffff:172.30.0.1 8099")
     docker.until(f": </dev/tcp/{dockerd.address(docker, 'holder')}/80")
     docker.until("docker logs holder | grep 3")
+    # The worker accepts the connections of the kernel generator in the client's control group.
+    docker.sh("appswitch run --generator kernel -- bash -c 'exec sleep inf 3</dev/tcp/holder/80' &")
+    docker.until("docker logs holder | grep 4")
     script = f"python3 -IS {PROBE.with_name('reconnect.py')} $(docker inspect -f {{{{.State.Pid}}}} holder)"
-    assert docker.sh(script).split() == ["EPERM"] * 3
+    assert docker.sh(script).split() == ["EPERM"] * 4
     # The race itself: a second thread swaps such a socket in while the kernel finishes a connect().
     pry = f"-v {c_program('pry', '-static')}:/pry {BOX} /pry outside 1000 172.30.0.1 8099 172.30.0.1 8098"
     assert json.loads(docker.sh(f"{RUN} --rm --network dual {pry}"))["connect"]["done"] == 0

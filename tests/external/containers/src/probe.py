@@ -191,6 +191,21 @@ def hold(host, port):
         print(len(held), flush=True)
 
 
+def trace(pid):
+    """Attach to a process, as strace does."""
+    if ctypes.CDLL(None, use_errno=True).ptrace(*map(ctypes.c_long, (0x4206, int(pid), 0, 0))):  # PTRACE_SEIZE
+        raise OSError(ctypes.get_errno(), "")
+    print("attached")
+
+
+def capture(text):
+    """Wait for a packet with this text, as tcpdump does."""
+    with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as sock:
+        while text.encode() not in sock.recv(1 << 16):
+            pass
+    print("captured")
+
+
 def _devices(sock):
     for name in ("as0", "eth0"):
         try:
