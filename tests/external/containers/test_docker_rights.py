@@ -4,7 +4,6 @@ import json
 from collections.abc import Callable
 from pathlib import Path
 
-import build_bpf
 import pytest
 
 from appswitch.container.profile import MARK
@@ -14,7 +13,7 @@ from external.containers.dockerd import HTTPD, PLAIN, RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 from external.containers.probing import PROBE
-from support import needs
+from system.kernel.using import need_hooks
 
 
 def rights(docker: Machine, run: str, options: str) -> list[str]:
@@ -79,8 +78,7 @@ def test_the_switchs_files_cannot_be_written_and_it_writes_none_of_the_container
 
 
 def test_no_socket_from_the_switch_can_be_connected_elsewhere(docker: Machine, c_program: Callable[..., Path]) -> None:
-    needs.need("clang")
-    build_bpf.build()
+    need_hooks()
     docker.sh("docker network create --ipv6 --subnet 172.30.0.0/24 --subnet fd00:30::/64 dual")
     docker.sh("busybox httpd -p 8099; busybox httpd -p 8098")
     docker.sh(f"{RUN} -d --network dual --name holder {BOX} probe hold 172.30.0.1,::ffff:172.30.0.1 8099")
@@ -93,7 +91,12 @@ def test_no_socket_from_the_switch_can_be_connected_elsewhere(docker: Machine, c
     assert docker.sh(script).split() == ["EPERM"] * 4
     # The race itself: a second thread swaps such a socket in while the kernel finishes a connect().
     pry = f"-v {c_program('pry', '-static')}:/pry {BOX} /pry outside 1000 172.30.0.1 8099 172.30.0.1 8098"
-    assert json.loads(docker.sh(f"{RUN} --rm --network dual {pry}"))["connect"]["done"] == 0
+    apply = "appswitch policy apply - >/dev/null <<<"
+    docker.sh(apply + """'rule = [{ to = { outside = true, port = 8098 }, action = "deny" }]'""")
+    try:
+        assert json.loads(docker.sh(f"{RUN} --rm --network dual {pry}"))["connect"]["done"] == 0
+    finally:
+        docker.sh(apply + """'default = "group"'""")
 
 
 def test_processes_of_others_stay_out_of_reach(docker: Machine) -> None:
