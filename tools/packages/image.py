@@ -23,6 +23,7 @@ from packaging.requirements import Requirement
 from appswitch import __version__
 from appswitch.kubernetes.install import RELEASES, UNIT_TEMPLATE
 
+from . import licences
 from .python import run, write
 
 DEFAULT_NAME = "localhost/appswitch:latest"
@@ -35,7 +36,7 @@ _COMMAND = "#!{python}\nimport sys\n\nfrom appswitch.__main__ import main\n\nsys
 
 
 def build(out: Path, name: str = DEFAULT_NAME) -> None:
-    """Write appswitch-image.tar and appswitch.yaml into `out`."""
+    """Write appswitch-image.tar and the manifests into `out`."""
     out.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(prefix="as-image-") as work:
         tree = Path(work, "release")
@@ -43,8 +44,8 @@ def build(out: Path, name: str = DEFAULT_NAME) -> None:
         release = RELEASES / f"{__version__}-{_digest(tree)}"
         _relocate(tree, release, loader)
         _write_archive(out / "appswitch-image.tar", _layer(tree, release), name, release)
-    manifest = (_ROOT / "packaging/kubernetes/appswitch.yaml").read_text()
-    (out / "appswitch.yaml").write_text(manifest.replace(DEFAULT_NAME, name))
+    for manifest in (_ROOT / "packaging/kubernetes").glob("*.yaml"):
+        (out / manifest.name).write_text(manifest.read_text().replace(DEFAULT_NAME, name))
 
 
 def _collect(tree: Path) -> str:
@@ -70,9 +71,11 @@ def _collect(tree: Path) -> str:
     shutil.copy(sys.executable, python)
     loader = run("patchelf", "--print-interpreter", python).strip()
     listing = subprocess.run(["ldd", sys.executable, *tree.rglob("*.so")], capture_output=True, text=True).stdout
-    for library in {loader, *re.findall(r"=> (/\S+)", listing)}:
-        if not Path(library).is_relative_to(tree):
-            shutil.copy(library, tree / "lib")
+    libraries = {Path(name) for name in (loader, *re.findall(r"=> (/\S+)", listing))}
+    libraries = {library for library in libraries if not library.is_relative_to(tree)}
+    for library in libraries:
+        shutil.copy(library, tree / "lib")
+    licences.write(tree / "licences", [Path(sys.executable), *libraries])
     return Path(loader).name
 
 
