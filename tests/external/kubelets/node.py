@@ -84,6 +84,8 @@ class Node:
             self._groups.append(group)
             for name in ("cpuset.cpus", "cpuset.mems") if controllers == "cpuset" else ():
                 (group / name).write_text((parent / name).read_text())
+            if "cpu" in controllers.split(","):  # by default, all its daemons together weigh as much as one process
+                (group / "cpu.shares").write_text(str(4 * 1024))
         unshare = ["unshare", "--net", "--pid", "--uts", "--ipc", "--cgroup", "--mount-proc", "--kill-child"]
         line = self._in_groups([*unshare, "bash", "-ec", _BOOT, "boot", self.name, *map(str, self._groups)])
         self._holder = subprocess.Popen(
