@@ -14,7 +14,16 @@ apiVersion: v1
 kind: ServiceAccount
 metadata: {name: appswitch, namespace: appswitch}
 ---
-# The first agent stores the token of the switches' cluster here, under the key `token`.
+# Some clusters, such as GKE's, admit pods of the system's priority classes only under a quota.
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: appswitch, namespace: appswitch}
+spec:
+  hard: {pods: 100k}
+  scopeSelector:
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [system-node-critical]}]
+---
+# The first agent stores the token of the switches' cluster here as `token`, and a secure cluster's key as `authority`.
 apiVersion: v1
 kind: Secret
 metadata: {name: cluster, namespace: appswitch}
@@ -67,13 +76,29 @@ spec:
       nodeSelector: {kubernetes.io/os: linux}
       tolerations: [{operator: Exists}]
       initContainers:
-        # Starts the switch on the node, outside this pod. Its settings go into `env`, such as APPSWITCH_METRICS.
+        # Starts the switch on the node, outside this pod, and keeps it up.
         - name: install
           image: localhost/appswitch:latest
           imagePullPolicy: IfNotPresent
-          args: [kubernetes, install]
+          restartPolicy: Always
+          args: [kubernetes, install, --status-file=/status/switch]
+          # The switch's settings, such as APPSWITCH_METRICS.
+          env:
+            # Open these ports between the nodes, for TCP and UDP.
+            - &port-range {name: APPSWITCH_PORT_RANGE, value: 61000-64999}
+          startupProbe:
+            exec: &switch-is-up {command: [python3, -m, appswitch.kubernetes.probe, ready, /status/switch]}
+            periodSeconds: 2
+            timeoutSeconds: 10
+            failureThreshold: 300
+          readinessProbe: {exec: *switch-is-up, periodSeconds: 3, timeoutSeconds: 10, failureThreshold: 1}
+          livenessProbe: {exec: *switch-is-up, periodSeconds: 20, timeoutSeconds: 10, failureThreshold: 9}
+          resources:
+            requests: {cpu: 10m, memory: 50Mi}
           securityContext: {privileged: true}
           terminationMessagePolicy: FallbackToLogsOnError
+          volumeMounts:
+            - {name: status, mountPath: /status}
       containers:
         - name: agent
           image: localhost/appswitch:latest
@@ -82,18 +107,26 @@ spec:
             - kubernetes
             - agent
             - --node=$(NODE_NAME)
-            - --ready-file=/ready/synced
+            - --status-file=/status/agent
             # Remove these two to keep the nodes' switches apart. Traffic between nodes then uses the pod network.
             - --cluster-secret=appswitch/cluster
             - --node-address=$(NODE_ADDRESS)
           env:
             - {name: NODE_NAME, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
             - {name: NODE_ADDRESS, valueFrom: {fieldRef: {fieldPath: status.hostIP}}}
+            - *port-range
+            # "true" creates a secure cluster. Its nodes need wireguard-tools, iproute2 and nftables.
+            - {name: APPSWITCH_SECURE, value: "false"}
           startupProbe:
-            exec: {command: [python3, -c, "import os; exit(0 if os.path.exists('/ready/synced') else 'not synced')"]}
+            exec: &agent-is-synced {command: [python3, -m, appswitch.kubernetes.probe, ready, /status/agent]}
             periodSeconds: 2
             timeoutSeconds: 10
             failureThreshold: 300
+          readinessProbe: {exec: *agent-is-synced, periodSeconds: 10, timeoutSeconds: 10, failureThreshold: 2}
+          livenessProbe:
+            exec: {command: [python3, -m, appswitch.kubernetes.probe, alive, /status/agent]}
+            periodSeconds: 20
+            timeoutSeconds: 10
           resources:
             requests: {cpu: 20m, memory: 100Mi}
           securityContext:
@@ -104,7 +137,7 @@ spec:
           terminationMessagePolicy: FallbackToLogsOnError
           volumeMounts:
             - {name: switch, mountPath: /run/appswitch, readOnly: true}
-            - {name: ready, mountPath: /ready}
+            - {name: status, mountPath: /status}
       volumes:
         - {name: switch, hostPath: {path: /run/appswitch}}
-        - {name: ready, emptyDir: {medium: Memory}}
+        - {name: status, emptyDir: {medium: Memory}}

@@ -5,29 +5,33 @@ from __future__ import annotations
 import logging
 import os
 import signal
-import sys
+import subprocess
 from contextlib import suppress
 from pathlib import Path
 
 from appswitch.cli.main import print_status
 from appswitch.cli.options import RUN_DIR, Command, Option, UsageError, Values
+from appswitch.cli.settings.sources import collect
 from appswitch.control import client, paths
 from appswitch.control.errors import SwitchError
-from appswitch.kubernetes import install
+from appswitch.kubernetes import install, monitor, uninstall
 from appswitch.kubernetes.joining import Joiner
 from appswitch.kubernetes.state import AgentState
+from appswitch.model.identity import Refusal
 from appswitch.switch.settings.parsers import host_name
-from appswitch.switch.settings.spec import SETTINGS
+from appswitch.switch.settings.spec import SETTINGS, ClusterSpec
 
 _CONTAINERD_SOCKET = "/run/containerd/containerd.sock"
+#: The settings that the agent passes on when it creates or joins a cluster.
+_JOIN_SETTINGS = (ClusterSpec.secure, ClusterSpec.port_range, ClusterSpec.tunnel_range)
 
 
 def main(values: Values) -> int:
-    if values.args not in (["agent"], ["install"]):
-        raise UsageError("expected agent or install")
+    if values.args not in (["agent"], ["install"], ["uninstall"]):
+        raise UsageError("expected agent, install or uninstall")
     if os.geteuid() != 0:
         raise SwitchError("this needs root, as containers do: run it with sudo, or in the DaemonSet")
-    return _run_agent(values) if values.args == ["agent"] else _install(values)
+    return _run_agent(values) if values.args == ["agent"] else _change_node(values, values.args[0])
 
 
 def _run_agent(values: Values) -> int:
@@ -36,60 +40,90 @@ def _run_agent(values: Values) -> int:
         raise UsageError("give this node's name with --node")
     if secret and not (secret.count("/") == 1 and address):
         raise UsageError("--cluster-secret takes NAMESPACE/NAME, and needs --node-address")
+    cluster = collect(values, os.environ, 0).cluster
+    if cluster.secure and not secret and (values.flag("--secure") or ClusterSpec.secure.variable in os.environ):
+        raise UsageError("--secure needs --cluster-secret")
     try:
         from appswitch.kubernetes import agent, api
     except ModuleNotFoundError as error:
         raise SwitchError(
             f"the agent needs the Kubernetes client library ({error}): pip install 'appswitch[kubernetes]'"
         ) from None
-    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
-    signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
+    _set_up_service()
     run_dir = client.run_dir_for(values.one("--run-dir"), os.environ, uid=0)
     server, name = api.Api(node, values.one("--kubeconfig")), None
     with suppress(SwitchError):  # if the node's name is too long, the switch chooses a host name
         name = host_name(node)
-    joiner = Joiner(server, secret, run_dir, {"interface": address, "name": name}) if secret else None
+    keys = {setting.attribute for setting in _JOIN_SETTINGS}
+    settings = {key: text for key, text in cluster.request().items() if key in keys}
+    joiner = Joiner(server, secret, run_dir, {**settings, "interface": address, "name": name}) if secret else None
     state = AgentState(node, ignore_other_policies=values.flag("--ignore-other-policies"))
     ready_file = values.one("--ready-file")
-    agent.Agent(server, state, run_dir, Path(ready_file) if ready_file else None).run(joiner)
+    agent.Agent(server, state, run_dir, Path(ready_file) if ready_file else None, values.one("--status-file")).run(
+        joiner
+    )
 
 
-def _install(values: Values) -> int:
-    """Install AppSwitch on the node. In the container, this re-executes the command on the host with --on-host."""
+def _change_node(values: Values, action: str) -> int:
+    """Install or uninstall. In the container, this re-executes the command on the host with --on-host."""
     names = (paths.RUN_DIR_VARIABLE, *(setting.variable for setting in SETTINGS.values()))
     settings = {name: os.environ[name] for name in names if name in os.environ}
     if run_dir := values.one("--run-dir"):
         settings[paths.RUN_DIR_VARIABLE] = run_dir
+    socket = values.one("--containerd") or _CONTAINERD_SOCKET
+    arguments = ["kubernetes", action, "--containerd", socket]
     try:
-        if not values.flag("--on-host"):
-            install.move_to_host([*sys.argv[1:], "--on-host"], settings)
-        install.set_up(values.one("--containerd") or _CONTAINERD_SOCKET, settings)
-    except OSError as error:
+        if values.flag("--on-host"):
+            (install.set_up if action == "install" else uninstall.tear_down)(socket, settings)
+        elif action == "install" and (status_file := values.one("--status-file")):
+            command = [str(install.own_release() / "bin/appswitch"), *arguments]
+            if code := subprocess.run(command, env=os.environ | settings).returncode:
+                return code
+            _set_up_service()
+            monitor.run(arguments, settings, status_file)
+        else:
+            release_fd = install.enter_host()
+            if action == "install":
+                install.check_node(socket)
+            if action == "install" or install.HOME.exists():
+                install.execute_on_host(release_fd, [*arguments, "--on-host"], settings)
+    except Refusal as refusal:
+        raise SwitchError(str(refusal)) from None
+    except (OSError, subprocess.SubprocessError) as error:
         raise SwitchError(
-            f"cannot install on the node ({error}): the container must be privileged and have `hostPID: true`, "
+            f"cannot {action} on the node ({error}): the container must be privileged and have `hostPID: true`, "
             f"and the node's {install.HOME} must be writable"
         ) from None
-    return print_status(f"This node has {install.own_release().name}.")
+    return print_status(f"This node has {install.own_release().name if action == 'install' else 'no AppSwitch'}.")
+
+
+def _set_up_service() -> None:
+    """Prepare to run until the kubelet stops the container."""
+    logging.basicConfig(format="%(asctime)s %(levelname)s %(message)s", level=logging.INFO)
+    signal.signal(signal.SIGTERM, lambda *_: os._exit(0))
 
 
 COMMAND = Command(
     "kubernetes",
-    "agent | install [OPTIONS]",
-    "Run the node agent, or install AppSwitch on a node. The DaemonSet does both.",
+    "agent | install | uninstall [OPTIONS]",
+    "Run the node agent, or install AppSwitch on a node, or remove it. The manifests do these.",
     (
         Option("--node", "NAME", "agent: this node's name in Kubernetes"),
         Option("--kubeconfig", "FILE", "agent: credentials (default: the pod's service account)"),
         Option("--cluster-secret", "NS/NAME", "agent: join the nodes' switches through this Secret"),
         Option("--node-address", "ADDR", "agent: where the other nodes' switches reach this one"),
+        *_JOIN_SETTINGS,
         Option("--ignore-other-policies", help="agent: connect pods directly despite Calico's or Cilium's policies"),
         Option("--ready-file", "FILE", "agent: create it after the first sync"),
-        Option("--containerd", "SOCKET", f"install: containerd's socket on the node (default: {_CONTAINERD_SOCKET})"),
-        Option("--on-host", help="install: the release is on the node already, and this runs there"),
+        Option("--status-file", "FILE", "keep the state for probes in it; install then stays, and keeps the switch up"),
+        Option("--containerd", "SOCKET", f"containerd's socket on the node (default: {_CONTAINERD_SOCKET})"),
+        Option("--on-host", help="the release is on the node already, and this runs there"),
         RUN_DIR,
     ),
     main,
     """
 The agent reports Services, pod labels and NetworkPolicies to the switch. It needs the extra appswitch[kubernetes].
-Without an agent, pods use the pod network and kube-proxy. See docs/kubernetes.md.""",
+Without an agent, pods use the pod network and kube-proxy. --secure, --port-range and --tunnel-range apply when
+it creates or joins a cluster. See docs/kubernetes.md.""",
     takes_args=True,
 )

@@ -213,6 +213,6 @@ Exit code 3: done, but a host was away, or has not enrolled or confirmed.
 
 JSON: {stage: off | enrolling | encrypting | enforced, authority (its fingerprint), clear_connections, problems,
 hosts: [{name, state: enrolled | waiting | removed (or it has left) | away (during rotate), admin, tunnel, fingerprint,
-problems}]}.""",
+problems}], absent (true if this host was removed for its absence)}.""",
     takes_args=True,
 )

@@ -21,6 +21,7 @@ from typing import NoReturn
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.kubernetes import probe
 from appswitch.kubernetes.api import Api, ApiServerError
 from appswitch.kubernetes.joining import Joiner
 from appswitch.kubernetes.retry import RetryDelays
@@ -35,14 +36,19 @@ _BATCH_DELAY = 0.01
 
 
 class Agent:
-    """Relays changes from the API server to the switch. It creates `ready_file` after the first complete report."""
+    """Relays changes from the API server to the switch. It creates `ready_file` after the first complete report.
 
-    def __init__(self, api: Api, state: AgentState, run_dir: RunDir, ready_file: Path | None) -> None:
+    It keeps its state in `status_file`, for the kubelet's probes.
+    """
+
+    def __init__(
+        self, api: Api, state: AgentState, run_dir: RunDir, ready_file: Path | None, status_file: str | None
+    ) -> None:
         self._api, self._state, self._run_dir, self._ready_file = api, state, run_dir, ready_file
         self._updates: queue.SimpleQueue[Update | Exception] = queue.SimpleQueue()
         self._connection: client.ControlConnection | None = None
         self._sent: Report = {}
-        self._status = ""
+        self._status, self._status_file = "", status_file
         self._warnings: set[str] = set()
 
     def run(self, joiner: Joiner | None) -> NoReturn:
@@ -62,6 +68,9 @@ class Agent:
             except SwitchError as error:
                 self._disconnect(str(error))
                 self._check_mount()
+            if self._status_file:
+                problem = self._status if self._connection is None else joiner and joiner.problem
+                probe.write_status(self._status_file, problem or "")
 
     def _start_thread(self, work: Callable[[], None]) -> None:
         """Run `work` in a thread, and pass any exception to the main thread."""

@@ -140,17 +140,18 @@ class Api:
                     raise ApiServerError(status.get("message", ""), status.get("code", 0), retry_after)
                 yield event["type"], event["object"]
 
-    def read_token(self, secret: str) -> tuple[str, str]:
-        """Return the `token` of the Secret NAMESPACE/NAME (or ""), and its version. Raises ApiServerError."""
+    def read_secret(self, secret: str) -> tuple[dict[str, str], str]:
+        """Return the texts in the Secret NAMESPACE/NAME by key, and its version. Raises ApiServerError."""
         namespace, _, name = secret.partition("/")
         document = _call(self._core.read_namespaced_secret, name=name, namespace=namespace)
-        text = base64.b64decode((document.get("data") or {}).get("token") or "").decode(errors="replace")
-        return text.strip(), document["metadata"]["resourceVersion"]
+        data = document.get("data") or {}
+        texts = {key: base64.b64decode(value or "").decode(errors="replace").strip() for key, value in data.items()}
+        return texts, document["metadata"]["resourceVersion"]
 
-    def write_token(self, secret: str, token: str, version: str) -> None:
-        """Store the token in the Secret. Raises ApiServerError, with status 409 if it has changed since `version`."""
+    def write_secret(self, secret: str, texts: dict[str, str], version: str) -> None:
+        """Store these keys in the Secret. Raises ApiServerError, with status 409 if it has changed since `version`."""
         namespace, _, name = secret.partition("/")
-        body = {"metadata": {"resourceVersion": version}, "stringData": {"token": token}}
+        body = {"metadata": {"resourceVersion": version}, "stringData": texts}
         _call(self._core.patch_namespaced_secret, name=name, namespace=namespace, body=body)
 
 

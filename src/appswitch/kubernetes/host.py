@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import re
 import select
 import signal
 import socket
@@ -60,23 +61,33 @@ def run(*argv: str | Path) -> None:
         raise SwitchError(f"`{' '.join(map(str, argv))}` failed with exit code {code}: the lines above say why")
 
 
+def service_of(membership: str) -> str:
+    """Return the innermost systemd service of a process, given its /proc/PID/cgroup, or ""."""
+    services: list[str] = re.findall(r"^(?:0:|\d+:name=systemd):.*/([^/\n]+\.service)(?:/|$)", membership, re.MULTILINE)
+    return services[0] if services else ""
+
+
 class Containerd(NamedTuple):
     """The running containerd daemon, with everything that is needed to start it again."""
 
     socket: str
-    pid: int
+    program: str
     argv: list[str]
     environment: dict[str, str]
     directory: str
+    unit: str  # its systemd service, or ""
+    log: str  # the file that it logs to, or /dev/null
 
     @classmethod
     def find(cls, path: str) -> Containerd:
         """Return the daemon that listens at this socket path. Raises SwitchError if there is none."""
-        if not (pid := _listener_pid(path)):
+        if not (pid := listener_pid(path)):
             raise SwitchError(f"containerd does not listen at {path} on the node: give its socket with --containerd")
         argv, variables = _proc_strings(pid, "cmdline"), _proc_strings(pid, "environ")
         environment = dict(variable.split("=", 1) for variable in variables if "=" in variable)
-        return cls(path, pid, argv, environment, os.readlink(f"/proc/{pid}/cwd"))
+        program, directory, log = (os.readlink(f"/proc/{pid}/{link}") for link in ("exe", "cwd", "fd/2"))
+        unit, log = service_of(Path(f"/proc/{pid}/cgroup").read_text()), log if os.path.isfile(log) else os.devnull
+        return cls(path, program.removesuffix(" (deleted)"), argv, environment, directory, unit, log)
 
     @property
     def config(self) -> Path:
@@ -86,45 +97,50 @@ class Containerd(NamedTuple):
         return Path(self.directory, given[-1] if given else "/etc/containerd/config.toml")
 
     def restart(self) -> None:
-        """Restart the daemon. Containers keep running meanwhile. Raises SwitchError or OSError."""
+        """Restart the daemon, or start it. Containers keep running meanwhile. Raises SwitchError or OSError."""
         if has_systemd():
-            run("systemctl", "restart", "containerd")
-            return
-        with ExitStack() as stack:
-            stderr = f"/proc/{self.pid}/fd/2"  # a log file is kept for the new daemon
-            output = stack.enter_context(open(stderr if os.path.isfile(stderr) else os.devnull, "ab"))
-            process = os.pidfd_open(self.pid)
-            stack.callback(os.close, process)
-            signal.pidfd_send_signal(process, signal.SIGTERM)
-            if not select.select([process], [], [], RESTART_TIMEOUT)[0]:
-                raise SwitchError("containerd does not end: restart it yourself, so that it reads its settings")
+            run("systemctl", "restart", self.unit)
+        else:
+            if pid := listener_pid(self.socket):
+                _terminate(pid)
             if not self._await_socket(_RESPAWN_TIMEOUT):
-                subprocess.Popen(
-                    self.argv,
-                    cwd=self.directory,
-                    env=self.environment,
-                    stdin=subprocess.DEVNULL,
-                    stdout=output,
-                    stderr=output,
-                    start_new_session=True,
-                )
+                self._start()
         if not self._await_socket(RESTART_TIMEOUT):
             raise SwitchError(f"containerd does not start again: see its log, and check {self.config}")
 
+    def _start(self) -> None:
+        with open(self.log, "ab") as output:
+            subprocess.Popen(
+                self.argv,
+                cwd=self.directory,
+                env=self.environment,
+                stdin=subprocess.DEVNULL,
+                stdout=output,
+                stderr=output,
+                start_new_session=True,
+            )
+
     def _await_socket(self, seconds: float) -> bool:
         deadline = time.monotonic() + seconds
-        while not _listener_pid(self.socket):
+        while not listener_pid(self.socket):
             if time.monotonic() > deadline:
                 return False
             time.sleep(0.1)
         return True
 
 
+def _terminate(pid: int) -> None:
+    with libc.closing_fd(os.pidfd_open(pid)) as process:
+        signal.pidfd_send_signal(process, signal.SIGTERM)
+        if not select.select([process], [], [], RESTART_TIMEOUT)[0]:
+            raise SwitchError("containerd does not end: restart it yourself, so that it reads its settings")
+
+
 def _proc_strings(pid: int, name: str) -> list[str]:
     return os.fsdecode(Path(f"/proc/{pid}/{name}").read_bytes()).split("\0")[:-1]
 
 
-def _listener_pid(path: str) -> int:
+def listener_pid(path: str) -> int:
     """Return the pid of the process that listens at this socket, or 0."""
     with socket.socket(socket.AF_UNIX) as sock:
         sock.settimeout(RESTART_TIMEOUT)

@@ -17,6 +17,10 @@ INSTALL = (
     "systemd-run --wait --pipe --quiet --collect -p RootDirectory=/image -p MountAPIVFS=yes "
     "-E APPSWITCH_METRICS=9100 $(cd /image; echo /$(echo opt/appswitch/releases/*))/bin/appswitch kubernetes install"
 )
+DROP_IN = """version = 2
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+"""
 PACKAGES = "systemd dbus containerd runc"
 PROCESSES = "systemctl show --value -p MainPID containerd appswitch"
 
@@ -63,8 +67,12 @@ def test_the_switch_becomes_a_unit_and_a_second_run_restarts_nothing(system: Sys
     assert system(PROCESSES) == before
 
 
-def test_the_manual_uninstalls_it(system: System) -> None:
+def test_a_later_drop_in_gets_the_runtime_and_uninstalling_leaves_nothing(system: System) -> None:
+    system.write("/etc/containerd/gpu.toml", DROP_IN)
+    system("""sed -i '1i imports = ["gpu.toml"]' /etc/containerd/config.toml""")
     system(INSTALL)
-    section = (systems.CHECKOUT / "docs/kubernetes.md").read_text().partition("## Uninstall")[2]
-    system("\n".join(line for line in section.splitlines() if line.startswith("    ")))
-    assert system("containerd config dump | grep appswitch || ls /opt /run | grep -x appswitch", 1) == ""
+    assert system("containerd config dump | grep -c appswitch-runc") == "1"
+    system(INSTALL.replace("kubernetes install", "kubernetes uninstall"))
+    places = "/opt /run /var/lib /usr/local/libexec /etc/systemd/system /etc/systemd/system/*.wants"
+    assert system(f"grep -r appswitch /etc/containerd || ls {places} | grep appswitch", 1) == ""
+    assert system("systemctl is-active containerd") == "active"

@@ -89,9 +89,9 @@ class Lab:
     def apply(self, *objects: dict[str, Any]) -> None:
         self.kubectl("apply --validate=false -f -", json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
-    def install(self) -> None:
+    def install(self, manifest: str = "") -> None:
         """As a user does it. Returns when the agents have synced and the switches are one cluster."""
-        self.kubectl(f"apply -f {MANIFEST}")
+        self.kubectl("apply -f -", manifest or MANIFEST.read_text())
         self.await_agents()
         for node in self.nodes:
             node.until(f"test $(appswitch members | grep -cw alive) = {len(self.nodes)}")

@@ -30,7 +30,7 @@ ALWAYS_PRESENT = {
         path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir
         sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
         setresuid setsid splice stat stat_result statvfs strerror symlink sync sysconf truncate umask uname unlink
-        urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp
+        urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp ST_NOEXEC
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """

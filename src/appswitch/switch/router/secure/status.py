@@ -24,7 +24,8 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
         reports = {host: value for host, _, value in table.records.of_kind(PROBLEMS) if isinstance(value, list)}
     problems = reports.get("", [])  # in `reports`, this host is named ""
     if cluster is None or stored is None or stored.label != cluster["label"] or not stored.authority:
-        return {"stage": "off", "authority": None, "hosts": [], "clear_connections": None, "problems": problems}
+        off: dict[str, Any] = {"stage": "off", "authority": None, "hosts": [], "clear_connections": None}
+        return off | {"problems": problems, "absent": False}
     identity = HostCredentials(membership_path, stored)
     ledger = identity.ledger  # the signed statements about who is a member
 
@@ -60,4 +61,5 @@ def status(run_dir: RunDir, membership_path: str, cluster: dict[str, Any] | None
         "hosts": [hosts[name] for name in sorted(hosts)],
         "clear_connections": connections.count_cleartext(run_dir, ledger.authority.network),
         "problems": problems,
+        "absent": identity.is_removed_for_absence,
     }
