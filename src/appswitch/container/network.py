@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.launch import confine, namespace_setup
-from appswitch.linux import addresses, netlink, other_namespace, ports, routes, sock_diag
+from appswitch.linux import addresses, ethernet, netlink, other_namespace, ports, routes, sock_diag
 from appswitch.linux import netlink_frames as frames
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
@@ -53,6 +53,12 @@ def attachments(engine_fd: int) -> list[Attachment]:
         assigned = addresses.assigned(tentative=True)
     usable = (each for each in assigned if each.interface != "lo" and not each.link_local)
     return [Attachment(each.address, each.prefix) for each in usable]
+
+
+def interfaces(engine_fd: int) -> list[ethernet.Interface]:
+    """Return the devices in the socket's namespace that have addresses. Raises OSError."""
+    with other_namespace.of_socket(engine_fd):
+        return [each for each in ethernet.interfaces() if each.addresses]
 
 
 def gateway(engine_fd: int) -> str:

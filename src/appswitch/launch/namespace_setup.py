@@ -11,18 +11,20 @@ An *acceptor* is a TCP listener in the namespace, which the switch uses to creat
 import errno
 import os
 import socket
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import NamedTuple
 
-from appswitch.launch import host_files, root_files
+from appswitch.launch import engine_devices, host_files, root_files
+from appswitch.launch.engine_devices import AddressWithPrefix
 from appswitch.linux import device, libc, namespace, netlink, rules
+from appswitch.linux.ethernet import Interface
 from appswitch.linux.sockopt import LOOPBACK_INDEX
 
 #: The point-to-point device in the program's namespace.
 DEVICE = "as0"
-#: The device's name when it imitates a container engine's device. DEVICE is then its alternative name.
-ENGINE_DEVICE = "eth0"
+#: The device to imitate if a container's engine has made none. An imitation has DEVICE as its alternative name.
+_NO_ENGINE_DEVICE = Interface(0, "eth0", b"", [])
 #: The TCP port of the acceptors. No program serves it (tcpmux), so no bind() conflicts with it.
 ACCEPTOR_PORT = 1
 #: The address at which IPv4 clients are accepted for servers that listen on IPv6.
@@ -44,8 +46,6 @@ _MULTICAST_V4, _MULTICAST_V6 = (("224.0.0.0", 4), ("255.255.255.255", 32)), "ff0
 _MAX_LOOPBACK_PACKET = 524280
 _NO_REMEDY = "AppSwitch does not know why; report it with the output of `uname -a`"
 
-AddressWithPrefix = tuple[str, int]
-
 
 class NamespacePlan(NamedTuple):
     """The settings of a program's namespaces."""
@@ -59,8 +59,10 @@ class NamespacePlan(NamedTuple):
     hostname: str = ""  # the program's own hostname, or "" to keep the host's
     engine: Sequence[AddressWithPrefix] | None = None  # a container's addresses from its engine; None for others
     owns_port_53: bool = False  # leave port 53 on loopback to the program, and answer only at Docker's address
-    as_engine: bool = False  # imitate the engine: the device is ENGINE_DEVICE, and has only the engine's addresses
+    as_engine: bool = False  # imitate the engine: there are only `interfaces`, with the engine's addresses
     gateway: str = ""  # the engine's IPv4 gateway, used only with `as_engine`
+    interfaces: Sequence[Interface] = ()  # the engine's devices that have addresses, used only with `as_engine`
+    multicast: bool = False  # IPv4 multicast and broadcast leave through the device
 
 
 class ProgramNamespace(NamedTuple):
@@ -118,8 +120,9 @@ def populate(plan: NamespacePlan) -> ProgramNamespace:
         except OSError:  # /proc/sys is read-only
             namespace.keep_bind_capability()
     with _step("create a network device", "check that this kernel has the tun or veth module"):
-        name = ENGINE_DEVICE if plan.as_engine else DEVICE
-        kind, device_fd, index = device.open_device(name)
+        imitated = next(iter(plan.interfaces), _NO_ENGINE_DEVICE)
+        name, mac = (imitated.name, imitated.mac) if plan.as_engine else (DEVICE, b"")
+        kind, device_fd, index = device.open_device(name, mac, multicast=plan.multicast)
     with netlink.RouteSocket() as route:
         with _step("bring up loopback", _NO_REMEDY):
             loopback = socket.if_nametoindex("lo")
@@ -158,7 +161,7 @@ def add_link_local_to_loopback(plan: NamespacePlan) -> None:
     if not any(":" in address for address in plan.addresses):
         with netlink.RouteSocket() as route:
             for message in _address_messages(LOOPBACK_INDEX, _LINK_LOCAL, deprecated=True):
-                _try_change(route, message)
+                engine_devices.try_change(route, message)
 
 
 def netlink_requests(plan: NamespacePlan, index: int) -> bytes:
@@ -221,11 +224,10 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         source = "127.0.0.1"
         route.ask(netlink.ipv4_settings_message(index, route_localnet=1))
     if plan.as_engine:
-        update_engine_addresses(route, index, (), engine)
-        if plan.gateway:
-            set_engine_gateway(route, index, plan.gateway)
-    # Multicast and broadcast are unsupported. Sending fails immediately with ENETUNREACH, as on a host with no route.
-    messages = [netlink.no_route_message(socket.AF_INET, *group) for group in _MULTICAST_V4]
+        engine_devices.update(route, index, (), plan.interfaces)
+        engine_devices.set_gateway(route, index, plan.gateway)
+    # Where multicast and broadcast are unsupported, sending fails with ENETUNREACH, as on a host with no route.
+    messages = [netlink.no_route_message(socket.AF_INET, *group) for group in _MULTICAST_V4 if not plan.multicast]
     if not plan.as_engine:
         messages += (netlink.address_message(index, address) for address in (*addresses, plan.source4) if address)
         messages.append(netlink.default_route_message(index, socket.AF_INET, source))
@@ -237,39 +239,10 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
         messages.append(netlink.no_route_message(socket.AF_INET6, _MULTICAST_V6, 8))
     route.ask(*messages)
     if not plan.as_engine:
-        update_engine_addresses(route, index, (), engine)
+        engine_devices.add_addresses(route, index, engine)
     if ipv6:
         with suppress(OSError):  # a kernel without multicast has no such route
             route.ask(netlink.no_multicast_message(index))
-
-
-def update_engine_addresses(
-    route: netlink.Requests, index: int, old: Collection[AddressWithPrefix], new: Collection[AddressWithPrefix]
-) -> None:
-    """Change a container's addresses on the device `index`, so that its program can bind them. Raises OSError."""
-    for address, prefix in old:
-        if (address, prefix) not in new:
-            _try_change(route, netlink.delete_address_message(index, address, prefix))
-    for address, prefix in new:
-        if (address, prefix) not in old:
-            for message in _address_messages(index, address, prefix=prefix):
-                _try_change(route, message)
-    if any(":" not in address for address, _ in new):  # the kernel deletes the route with a device's last address
-        _try_change(route, netlink.default_route_message(index, socket.AF_INET))
-
-
-def set_engine_gateway(route: netlink.Requests, index: int, gateway: str) -> None:
-    """Set the engine's gateway. Scripts use it to find the host, and the kernel to pick the default source address."""
-    route.ask(netlink.gateway_message(index, gateway))
-
-
-def _try_change(route: netlink.Requests, message: netlink.Message) -> None:
-    try:
-        route.ask(message)
-    except OSError as error:
-        # The change was already made, or the container has disabled IPv6.
-        if error.errno not in (errno.EEXIST, errno.EADDRNOTAVAIL, errno.EACCES, errno.EOPNOTSUPP):
-            raise
 
 
 def _add_hairpin_routes(route: netlink.RouteSocket, index: int, addresses: list[str]) -> list[int]:

@@ -2,12 +2,12 @@
 
 The relay, the process that forwards programs' datagrams, holds that far side as a descriptor. There are two kinds:
 - TUN (Documentation/networking/tuntap.rst), if /dev/net/tun can be opened.
-- Otherwise a veth pair. Its peer device is in a hidden network namespace, with a packet socket (packet(7)) bound to it.
-  That namespace lives as long as the socket.
+- Otherwise, or if it needs a MAC address, a veth pair. Its peer device is in a hidden network namespace, with a packet
+  socket (packet(7)) bound to it. That namespace lives as long as the socket.
 
 Each read or write transfers one *frame*: [virtio-net header] [Ethernet header] IP packet. The first header (`vnet.py`)
 is present if the kernel supports it for UDP, and the second on a packet socket. A frame can be written unchanged to
-another device of the same kind. With the first header, one GSO packet can hold several UDP datagrams.
+another device of the same kind and MAC address. With the first header, one GSO packet can hold several UDP datagrams.
 """
 
 import ctypes
@@ -19,7 +19,7 @@ import struct
 from contextlib import suppress
 from typing import NamedTuple
 
-from appswitch.linux import features, libc, netlink, vnet
+from appswitch.linux import features, libc, netlink, sockopt, vnet
 
 MTU = 65535
 """The largest possible MTU, so that no datagram is fragmented on its way to the relay."""
@@ -32,9 +32,12 @@ _CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x400454CA, 0x0001, 0x1000, 0x4000
 _TUNSETOFFLOAD, _TUN_F_CSUM, _TUN_F_USO = 0x400454D0, 0x01, 0x20 | 0x40
 _SIOCETHTOOL, _ETHTOOL_STXCSUM = 0x8946, 0x17
+_SIOCGIFFLAGS, _IFF_MULTICAST = 0x8913, 0x1000
+#: Bytes that may wait for the relay at a container's veth pair. This is about what a TUN device queues.
+_CONTAINER_QUEUE_SIZE = 1 << 20
 _ETH_P_ALL, _SOL_PACKET, _PACKET_VNET_HDR, _PACKET_IGNORE_OUTGOING = 0x0003, 263, 15, 23
 
-# Each pair is an isolated link, so all use the same Ethernet addresses and the Ethernet header is constant.
+# Each pair is an isolated link, so all but those of containers use the same Ethernet addresses.
 _PROGRAM_ADDRESS = bytes([2, 0, 0, 0, 0, 1])
 _RELAY_ADDRESS = bytes([2, 0, 0, 0, 0, 2])
 _ETHERNET_HEADER_SIZE = 14
@@ -63,23 +66,28 @@ class ProgramDevice(NamedTuple):
     ifindex: int
 
 
-def open_device(name: str) -> ProgramDevice:
+def open_device(name: str, mac: bytes = b"", *, multicast: bool = False) -> ProgramDevice:
     """Create the device `name` in the current network namespace and bring it up: TUN if possible, or else veth.
 
     It carries packets as soon as this returns. It has no address and sends nothing by itself. Raises OSError if neither
-    kind can be created; the process is then still in its original namespace.
+    kind can be created; the process is then still in its original namespace. With `mac`, a veth pair with that address
+    is preferred, which needs root.
     """
+    if mac:
+        with suppress(OSError):
+            kind, fd = _open_veth(name, mac, multicast=multicast)
+            return ProgramDevice(kind, fd, socket.if_nametoindex(name))
     try:
         kind, fd = _open_tun(name)
     except OSError as tun_error:
         try:
-            kind, fd = _open_veth(name)
+            kind, fd = _open_veth(name, _PROGRAM_ADDRESS, multicast=multicast)
             return ProgramDevice(kind, fd, socket.if_nametoindex(name))
         except OSError as error:
             raise OSError(error.errno, f"no TUN device ({tun_error}), no veth pair ({error})") from None
     try:
         with netlink.RouteSocket() as route:
-            bring_up(route, socket.if_nametoindex(name))
+            bring_up(route, socket.if_nametoindex(name), multicast=multicast)
         return ProgramDevice(kind, fd, socket.if_nametoindex(name))
     except OSError:
         os.close(fd)
@@ -95,14 +103,20 @@ def read_frame(fd: int) -> bytes:
     return os.read(fd, _MAX_FRAME_SIZE)
 
 
-def write_packet(fd: int, kind: str, packet: bytes, offload: vnet.Unfinished = vnet.FINISHED) -> None:
+def sender_of(frame: bytes, kind: str) -> bytes:
+    """Return the MAC address of the device that sent a frame, or b"" if this kind has none."""
+    return frame[PREFIX_SIZE[kind] - 8 : PREFIX_SIZE[kind] - 2] if LINK_HEADER_SIZE[kind] else b""
+
+
+def write_packet(fd: int, kind: str, packet: bytes, offload: vnet.Unfinished = vnet.FINISHED, mac: bytes = b"") -> None:
     """Deliver one IP packet to the program's namespace. Without a vnet header, `offload` must be `vnet.FINISHED`.
 
+    `mac` is the address of the receiving device, unless that has the usual one.
     Raises OSError, and drops the packet, if the device is full (EAGAIN, ENOBUFS) or down (EIO, ENETDOWN).
     """
     link_size = LINK_HEADER_SIZE[kind]
     if link_size:
-        packet = (V4_HEADER if packet[0] >> 4 == 4 else V6_HEADER) + packet
+        packet = mac + (V4_HEADER if packet[0] >> 4 == 4 else V6_HEADER)[len(mac) :] + packet
     if has_vnet_header(kind):
         packet = vnet.pack(offload, link_size) + packet
     os.write(fd, packet)
@@ -133,14 +147,14 @@ def _open_tun(name: str) -> tuple[str, int]:
     return kind, fd
 
 
-def _open_veth(name: str) -> tuple[str, int]:
+def _open_veth(name: str, mac: bytes, *, multicast: bool) -> tuple[str, int]:
     """Create a veth pair that leads to a new, hidden namespace. Return its kind and the packet socket's descriptor."""
     if features.left_out(features.VETH):
         raise OSError(errno.EOPNOTSUPP, os.strerror(errno.EOPNOTSUPP))
     with libc.closing_fd(os.open("/proc/self/ns/net", os.O_RDONLY | os.O_CLOEXEC)) as program_namespace:
         libc.call("unshare", _CLONE_NEWNET)
         try:
-            peer_route, packet_socket, peer_index = _create_veth_pair(name, program_namespace)
+            peer_route, packet_socket, peer_index = _create_veth_pair(name, mac, program_namespace)
         finally:
             libc.call("setns", program_namespace, _CLONE_NEWNET)
     with peer_route, packet_socket:
@@ -148,20 +162,22 @@ def _open_veth(name: str) -> tuple[str, int]:
         if kind == PACKET:
             _disable_checksum_offload(name)
         with netlink.RouteSocket() as route:
-            bring_up(route, socket.if_nametoindex(name))
+            bring_up(route, socket.if_nametoindex(name), multicast=multicast)
+        if mac != _PROGRAM_ADDRESS:
+            packet_socket.setsockopt(socket.SOL_SOCKET, sockopt.SO_RCVBUFFORCE, _CONTAINER_QUEUE_SIZE)
         # The peer came up first, so it transmits only after the kernel has noticed that the link is up (linkwatch).
         # Without this wait, its first packets may be dropped.
         peer_route.wait_until_running(peer_index)
         return kind, packet_socket.detach()
 
 
-def _create_veth_pair(name: str, program_namespace: int) -> tuple[netlink.RouteSocket, socket.socket, int]:
+def _create_veth_pair(name: str, mac: bytes, program_namespace: int) -> tuple[netlink.RouteSocket, socket.socket, int]:
     """Create the pair from inside the hidden namespace, and bring up the peer device, which stays there.
 
     Return a netlink socket of that namespace, the packet socket, and the peer's ifindex.
     """
     route = netlink.RouteSocket(watch=True)
-    route.ask(netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, _PROGRAM_ADDRESS, program_namespace, MTU))
+    route.ask(netlink.veth_message(_PEER_NAME, _RELAY_ADDRESS, name, mac, program_namespace, MTU))
     index = socket.if_nametoindex(_PEER_NAME)
     bring_up(route, index)
     packet_socket = socket.socket(socket.AF_PACKET, socket.SOCK_RAW | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC, 0)
@@ -205,11 +221,18 @@ def veth_recipe(name: str, program_namespace: int) -> tuple[bytes, bytes, bytes]
     return netlink.datagram([create_pair, *peer_up]), _gso_test_frame(), netlink.datagram(device_up)
 
 
-def bring_up(route: netlink.Requests, index: int) -> None:
-    """Bring a device up without ARP, multicast or a link-local address, so that it sends nothing by itself."""
+def has_multicast(name: str) -> bool:
+    """Return whether a device of the current namespace has IFF_MULTICAST. Raises OSError."""
+    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
+        answer = fcntl.ioctl(any_socket, _SIOCGIFFLAGS, struct.pack("16s24x", os.fsencode(name)))
+    return bool(struct.unpack_from("H", answer, 16)[0] & _IFF_MULTICAST)
+
+
+def bring_up(route: netlink.Requests, index: int, *, multicast: bool = False) -> None:
+    """Bring a device up without ARP or a link-local address, so that it sends nothing by itself."""
     with suppress(OSError):  # without IPv6 there is no link-local address to prevent
         route.ask(netlink.no_link_local_message(index))
-    route.ask(netlink.link_message(index, up=True, arp=False, multicast=False, mtu=MTU))
+    route.ask(netlink.link_message(index, up=True, arp=False, multicast=multicast, mtu=MTU))
 
 
 def _disable_checksum_offload(name: str) -> None:

@@ -23,7 +23,7 @@ _IFLA_GSO_MAX_SIZE, _IFLA_GRO_MAX_SIZE, _IFLA_GSO_IPV4_MAX_SIZE, _IFLA_GRO_IPV4_
 _IFLA_INFO_KIND, _IFLA_INFO_DATA, _VETH_INFO_PEER = 1, 2, 1
 _IFLA_INET_CONF, _IFLA_INET6_ADDR_GEN_MODE, _ADDR_GEN_NONE = 1, 8, 1
 _IPV4_DEVCONF = {"rp_filter": 8, "accept_local": 23, "route_localnet": 26}  # linux/ip.h
-_IFA_ADDRESS, _IFA_LOCAL, _IFA_CACHEINFO, _IFA_F_NODAD, _FOREVER = 1, 2, 6, 0x02, 0xFFFFFFFF
+_IFA_ADDRESS, _IFA_LOCAL, _IFA_BROADCAST, _IFA_CACHEINFO, _IFA_F_NODAD, _FOREVER = 1, 2, 4, 6, 0x02, 0xFFFFFFFF
 _RTA_DST, _RTA_OIF, _RTA_GATEWAY, _RTA_PREFSRC, _RTNH_F_ONLINK = 1, 4, 5, 7, 4
 _RT_TABLE_MAIN, _RT_TABLE_LOCAL, _RTPROT_BOOT, _RT_SCOPE_LINK, _RT_SCOPE_HOST = 254, 255, 3, 253, 254
 _RTN_UNICAST, _RTN_LOCAL, _RTN_MULTICAST, _RTN_THROW = 1, 2, 5, 9
@@ -120,6 +120,8 @@ def address_message(index: int, address: str, *, deprecated: bool = False, prefi
     packed = socket.inet_pton(family, address)
     body = struct.pack("=BBBBI", family, prefix or len(packed) * 8, _IFA_F_NODAD, 0, index)
     body += attribute(_IFA_LOCAL, packed) + attribute(_IFA_ADDRESS, packed)
+    if family == socket.AF_INET and 0 < prefix < 31:
+        body += attribute(_IFA_BROADCAST, (int.from_bytes(packed) | 0xFFFFFFFF >> prefix).to_bytes(4))
     if deprecated:
         body += attribute(_IFA_CACHEINFO, struct.pack("=IIII", 0, _FOREVER, 0, 0))  # the preferred and valid lifetimes
     return _RTM_NEWADDR, CREATE, body

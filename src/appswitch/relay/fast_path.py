@@ -25,6 +25,7 @@ from appswitch.relay.remote_conversations import RemoteConversations
 #: The first byte of an IPv4 header without options, and the sizes of the IPv4 and IPv6 headers.
 _PLAIN_V4, _V4, _V6 = 0x45, 20, 40
 _UDP_HEADER = 8
+_USUAL_MACS = device.V4_HEADER[:12]
 #: Larger datagrams are not coalesced: buffering them costs more memory and time than it saves.
 _MAX_COALESCED_SIZE = 2048
 _MAX_PAYLOAD = 65507
@@ -58,6 +59,7 @@ class FastPath:
         # Maps each common frame prefix to whether such a frame can be coalesced.
         self._prefixes4 = self._common_prefixes(_V4, device.V4_HEADER)
         self._prefixes6 = self._common_prefixes(_V6, device.V6_HEADER)
+        self._has_own_mac = bool(program.mac)
         # The header bytes that a batch shares, up to the addresses: all but IPv4's identification and checksum.
         self._shared_slices4 = slice(0, ip_offset + 4), slice(ip_offset + 6, ip_offset + 10)
         self._shared_slices6 = slice(0, ip_offset + 8), slice(0, 0)
@@ -82,6 +84,8 @@ class FastPath:
         ip_offset = self._ip_offset
         if len(frame) < self._min_frame:
             return 0
+        if self._has_own_mac:  # give the frame the usual addresses, as if any other program had sent it
+            frame = frame[: ip_offset - self._link_size] + _USUAL_MACS + frame[ip_offset - 2 :]
         first_byte = frame[ip_offset]
         if first_byte == _PLAIN_V4:
             flags = self._flags4
@@ -119,7 +123,7 @@ class FastPath:
                 return 1
             self._stats.add("datagrams")
             try:
-                os.write(to.fd, frame)
+                os.write(to.fd, self._addressed(frame, to) if to.mac else frame)
             except OSError:
                 pass  # the device's queue is full, so the datagram is dropped
             return 1
@@ -134,6 +138,11 @@ class FastPath:
         traffic_class = second_byte if first_byte == _PLAIN_V4 else (first_byte & 15) << 4 | second_byte >> 4
         self._remote.relays.send(to, frame[udp_offset + _UDP_HEADER :], traffic_class)
         return 1
+
+    def _addressed(self, frame: bytes, to: RelayProgram) -> bytes:
+        """Return the frame with the receiver's MAC address, if that has one of its own."""
+        start, mac = self._ip_offset - self._link_size, to.mac_for(frame, self._ip_offset)
+        return frame[:start] + mac + frame[start + len(mac) :] if mac else frame
 
     def _fits_batch(self, frame: bytes) -> bool:
         first_slice, second_slice = self._shared_slices
@@ -163,6 +172,7 @@ class FastPath:
             return
         self._buffered, self._hop = [], None
         self._stats.add("datagrams", len(buffered))
+        buffered[0] = self._addressed(buffered[0], hop.to)
         with suppress(OSError):  # a full queue drops the datagrams
             if len(buffered) == 1:
                 os.write(hop.to.fd, buffered[0])
@@ -193,5 +203,5 @@ class FastPath:
         hop.flow.last_seen = now
         self._stats.add("datagrams", count)
         with suppress(OSError):
-            os.write(to.fd, frame)
+            os.write(to.fd, self._addressed(frame, to))
         return 1 + count // _DATAGRAMS_PER_PACKET

@@ -14,10 +14,11 @@ import os
 import socket
 import sys
 from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from contextlib import AbstractContextManager, nullcontext, suppress
 
 from appswitch.channel import messages
-from appswitch.linux import device, other_namespace
+from appswitch.launch.namespace_setup import DEVICE
+from appswitch.linux import device, ethernet, other_namespace
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
@@ -76,7 +77,6 @@ class RelayProgram:
             raise
         if self.identity is not None:
             self.addresses.add(packed(self.identity.source4))  # even with an IPv6 virtual IP, it has an IPv4 address
-        self.set_attachments(() if self.container is None else self.container.attachments)
         #: The sockets at port 53 of its loopback, on which the relay answers DNS, and their kernel ids.
         self.dns_sockets = [sockets[fd] for fd in message.dns]
         self.dns_cookies = {
@@ -91,6 +91,9 @@ class RelayProgram:
         self.namespace: bytes | int = self.id
         if self.container is not None and message.diag is not None:
             self.namespace = sockets[message.diag].getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
+        #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
+        self.mac, self.further_macs = b"", dict[bytes, bytes]()
+        self.set_attachments(() if self.container is None else self.container.attachments)
 
     @property
     def caller(self) -> Caller:
@@ -103,6 +106,19 @@ class RelayProgram:
         self.attachments = tuple(attachments)
         self.engine_addresses = tuple(_parse_address(each.address) for each in attachments)
         self.addresses.update(self.engine_addresses)
+        if self.engine_first and self.diag is not None and device.LINK_HEADER_SIZE[self.kind]:
+            with suppress(OSError), self.own_network():  # it may have ended
+                carrier, interfaces = socket.if_nametoindex(DEVICE), ethernet.interfaces()
+                self.mac = next((each.mac for each in interfaces if each.ifindex == carrier), b"")
+                further = (each for each in interfaces if each.ifindex != carrier and each.mac)
+                self.further_macs = {_parse_address(text): each.mac for each in further for text, _ in each.addresses}
+
+    def mac_for(self, packet: bytes, start: int = 0) -> bytes:
+        """Return the MAC address for the IP packet at offset `start`, or b"" if the usual one serves."""
+        if not self.further_macs:
+            return self.mac
+        destination = packet[start + 16 : start + 20] if packet[start] >> 4 == 4 else packet[start + 24 : start + 40]
+        return self.further_macs.get(destination, self.mac)
 
     def close_sockets(self) -> None:
         diag_socket = None if self.diag is None else self.diag.socket
@@ -114,18 +130,25 @@ class RelayProgram:
         """Enter the network from which it reaches the outside: its engine's, or the host's. Raises OSError."""
         return nullcontext() if self.engine_socket is None else other_namespace.of_socket(self.engine_socket.fileno())
 
-    def write(self, packet: bytes, offload: Unfinished = FINISHED) -> bool:
+    def own_network(self) -> AbstractContextManager[None]:
+        """Enter a container's own network namespace. Raises OSError."""
+        assert self.diag is not None
+        return other_namespace.of_socket(self.diag.socket.fileno())
+
+    def write(self, packet: bytes, offload: Unfinished = FINISHED, mac: bytes = b"") -> bool:
         """Deliver a packet to the program. Return False if it is too long for the device.
 
         `offload` says what checksumming or segmentation remains. It is done here if the device cannot pass it on.
+        `mac` selects one of a container's devices. By default, the packet's destination does.
         """
         if self.fd >= 0:
+            mac = mac or self.mac_for(packet)
             try:
                 if not offload.start or device.has_vnet_header(self.kind):
-                    device.write_packet(self.fd, self.kind, packet, offload)
+                    device.write_packet(self.fd, self.kind, packet, offload, mac)
                 else:
                     for segment in batches.segment(packet, offload):
-                        device.write_packet(self.fd, self.kind, segment)
+                        device.write_packet(self.fd, self.kind, segment, mac=mac)
             except OSError as error:
                 return error.errno != errno.EMSGSIZE
         return True

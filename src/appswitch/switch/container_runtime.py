@@ -346,6 +346,7 @@ class _RuntimeCall:
                 owns_port_53=container.owns_port_53,
                 as_engine=container.engine_first and container.private and ":" not in vip,
                 gateway=network.gateway(engine),
+                interfaces=network.interfaces(engine),
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
             own_sysctls = config["linux"].get("sysctl") or {}

@@ -84,9 +84,19 @@ def hub_program(map_fd: int) -> bytes:
     return asm.assemble()
 
 
-def receiver_program(device: int) -> bytes:
-    """Return the program for the receiver's veth. It makes packets arrive on `as0`, whose ifindex is `device`."""
+def receiver_program(device: int, mac: bytes = b"") -> bytes:
+    """Return the program for the receiver's veth. It makes packets arrive on `as0`, whose ifindex is `device`.
+
+    `mac` is the address of `as0`, unless that is MAC_ADDRESS.
+    """
     asm = Assembler()
+    if mac:
+        asm.store_bytes(R10, _STACK_ETHERNET, mac + MAC_ADDRESS)
+        asm.mov(R2, 0)
+        asm.address(R3, _STACK_ETHERNET)
+        asm.mov(R4, len(mac))
+        asm.mov(R5, 0)
+        asm.call(_STORE_BYTES)
     asm.mov(R1, device)
     asm.mov(R2, _F_INGRESS)
     asm.call(_REDIRECT)

@@ -103,7 +103,7 @@ class Hub:
         try:
             if self._hub_netns < 0:
                 raise OSError("there is no namespace for it")
-            veth = self._create_pair(program.id, ethernet, netns_fd)
+            veth = self._create_pair(program.id, ethernet, program.mac, netns_fd)
         except OSError as error:
             log.info("all datagrams of %s go through the relay: %s", program.name, error)
         finally:
@@ -111,7 +111,7 @@ class Hub:
             self._results.put((program, veth))
             os.eventfd_write(self._wake_fd, 1)
 
-    def _create_pair(self, program: int, ethernet: bool, netns_fd: int) -> Veth:
+    def _create_pair(self, program: int, ethernet: bool, mac: bytes, netns_fd: int) -> Veth:
         name = f"e{program}"
         pair = netlink.veth_message(name, bytecode.MAC_ADDRESS, _VETH, bytecode.MAC_ADDRESS, netns_fd, MTU)
         with netlink.RouteSocket() as route:
@@ -125,7 +125,7 @@ class Hub:
                 tcx.attach(self._hub_program, hub_ifindex, tcx.INGRESS)
                 route.ask(netlink.link_message(hub_ifindex, up=True, arp=False, multicast=False))
                 with self._in_namespace(netns_fd):
-                    return Veth(hub_ifindex, self._set_up_program_side(hub_ifindex, ethernet))
+                    return Veth(hub_ifindex, self._set_up_program_side(hub_ifindex, ethernet, mac))
             except OSError:
                 with suppress(OSError):
                     route.ask(netlink.delete_link_message(hub_ifindex))
@@ -144,10 +144,10 @@ class Hub:
         with self._in_namespace(netns_fd), netlink.RouteSocket() as route, suppress(OSError):
             route.ask(netlink.delete_link_message(socket.if_nametoindex(_VETH)))
 
-    def _set_up_program_side(self, hub_ifindex: int, ethernet: bool) -> int:
+    def _set_up_program_side(self, hub_ifindex: int, ethernet: bool, mac: bytes) -> int:
         """Set up the veth and `as0` from inside the program's namespace. Return the descriptor of the BPF link."""
         device, veth = socket.if_nametoindex(_DEVICE), socket.if_nametoindex(_VETH)
-        tcx.load_and_attach("arrives", bytecode.receiver_program(device), veth, tcx.INGRESS)
+        tcx.load_and_attach("arrives", bytecode.receiver_program(device, mac), veth, tcx.INGRESS)
         with netlink.RouteSocket() as route:
             with suppress(OSError):  # IPv6 is disabled
                 route.ask(netlink.no_link_local_message(veth))

@@ -55,7 +55,8 @@ class Offload:
     def is_eligible(self, program: RelayProgram) -> bool:
         """Return whether the program can be offloaded. It must be root's: a user could pass off another's namespace."""
         is_root = program.identity is not None and program.identity.uid == 0
-        return is_root and self._hub is not None and program.diag is not None
+        # The kernel would deliver all of a container's datagrams to its first device.
+        return is_root and self._hub is not None and program.diag is not None and not program.further_macs
 
     def attach(self, program: RelayProgram) -> None:
         self._programs[program.id] = program

@@ -109,17 +109,18 @@ class Standby(WorkerLoop):
         """Answer a datagram with an ICMP error, so that DNS and UDP clients fail immediately."""
         fd, watch = self._devices[entry.number]
         try:
-            packet = packets.parse(device.read_frame(fd)[device.PREFIX_SIZE[entry.device] :])
+            frame = device.read_frame(fd)
         except BlockingIOError:
             return
         except OSError:  # the program has removed its device
             self._events.unwatch(fd, watch)
             return
+        packet = packets.parse(frame[device.PREFIX_SIZE[entry.device] :])
         if not packet or packets.is_multicast_or_broadcast(packet.destination):
             return
         if refusal := packets.refusal(packet):
             with suppress(OSError):
-                device.write_packet(fd, entry.device, refusal)
+                device.write_packet(fd, entry.device, refusal, mac=device.sender_of(frame, entry.device))
 
     def _on_forgotten(self, key: str) -> None:
         self._events.call_later(0, partial(self._worker.listeners.reserved_ports.forgotten, key))

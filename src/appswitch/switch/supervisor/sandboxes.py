@@ -19,9 +19,10 @@ from dataclasses import replace
 from functools import partial
 
 from appswitch.container import network
-from appswitch.launch import namespace_setup
-from appswitch.launch.namespace_setup import DEVICE, ENGINE_DEVICE
+from appswitch.launch import engine_devices
+from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux import addresses, netlink, other_namespace, routes
+from appswitch.linux.ethernet import Interface
 from appswitch.model.address import pack
 from appswitch.model.containers import sandbox_changes
 from appswitch.model.containers.container import POD, Attachment, Container
@@ -192,17 +193,22 @@ class SandboxTracker:
 
 
 def _update_device(entry: ProgramEntry, before: Container, now: Container, gateway: str) -> None:
-    """Copy the engine's addresses, and its default gateway, to the program's own network device."""
+    """Copy the engine's devices, addresses and default gateway to the program's own namespace."""
     old, new = ([(each.address, each.prefix) for each in which.attachments] for which in (before, now))
     if old == new and not now.engine_first:
         return
     try:
+        wanted = network.interfaces(entry.fds["engine"][0]) if old != new else []
         with other_namespace.of_socket(entry.diags.queries), netlink.RouteSocket() as route:
             index = socket.if_nametoindex(DEVICE)
+            imitates_engine = socket.if_indextoname(index) != DEVICE
             if old != new:
-                namespace_setup.update_engine_addresses(route, index, old, new)
-            if socket.if_indextoname(index) == ENGINE_DEVICE and routes.gateway() != gateway:
-                namespace_setup.set_engine_gateway(route, index, gateway)
+                on_one_device = [Interface(index, DEVICE, b"", new)]
+                engine_devices.update(route, index, old, wanted if imitates_engine else on_one_device)
+                # The kernel deletes the route with its device's last address.
+                engine_devices.try_change(route, netlink.default_route_message(index, socket.AF_INET))
+            if imitates_engine and routes.gateway() != gateway:
+                engine_devices.set_gateway(route, index, gateway)
     except OSError as error:
         if error.errno != errno.ENODEV:  # the program has just ended
             log.warning("%s does not see its engine's new addresses: %s", entry.identity.label, error)

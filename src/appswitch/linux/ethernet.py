@@ -1,0 +1,46 @@
+"""Lists this network namespace's devices with their MAC and IP addresses, and builds requests for macvlan devices."""
+
+from __future__ import annotations
+
+import struct
+from typing import NamedTuple
+
+from appswitch.linux import addresses, netlink
+from appswitch.linux import netlink_frames as frames
+from appswitch.linux.netlink_frames import attribute
+
+_RTM_NEWLINK, _RTM_GETLINK = 16, 18
+_IFINFOMSG = struct.Struct("=2xHi8x")  # the device's type and index
+_ARPHRD_ETHER = 1
+_IFLA_ADDRESS, _IFLA_IFNAME, _IFLA_LINK, _IFLA_LINKINFO = 1, 3, 5, 18
+_IFLA_INFO_KIND, _IFLA_INFO_DATA, _IFLA_MACVLAN_MODE, _MACVLAN_MODE_PRIVATE = 1, 2, 1, 1
+
+
+class Interface(NamedTuple):
+    """A device. `mac` is empty unless it is an Ethernet device. `addresses` have their prefix lengths."""
+
+    ifindex: int
+    name: str
+    mac: bytes
+    addresses: list[tuple[str, int]]
+
+
+def interfaces() -> list[Interface]:
+    """Return all devices but loopback in the order of their names, without link-local addresses. Raises OSError."""
+    assigned = [each for each in addresses.assigned(tentative=True) if not each.link_local]
+    found = []
+    for body in netlink.query(_RTM_GETLINK, frames.DUMP, bytes(_IFINFOMSG.size)):
+        (kind, index), fields = _IFINFOMSG.unpack_from(body), frames.attributes(body, _IFINFOMSG.size)
+        name = fields[_IFLA_IFNAME].rstrip(b"\0").decode(errors="surrogateescape")
+        own = [(each.address, each.prefix) for each in assigned if each.interface == name]
+        if name != "lo":
+            found.append(Interface(index, name, fields[_IFLA_ADDRESS] if kind == _ARPHRD_ETHER else b"", own))
+    return sorted(found, key=lambda each: each.name)
+
+
+def macvlan_message(name: str, mac: bytes, lower: int) -> netlink.Message:
+    """Build a request for a device that sends all frames through the device `lower`, and receives those for `mac`."""
+    mode = attribute(_IFLA_MACVLAN_MODE, struct.pack("=I", _MACVLAN_MODE_PRIVATE))
+    body = bytes(_IFINFOMSG.size) + attribute(_IFLA_ADDRESS, mac) + attribute(_IFLA_LINK, struct.pack("=I", lower))
+    body += attribute(_IFLA_LINKINFO, attribute(_IFLA_INFO_KIND, b"macvlan") + attribute(_IFLA_INFO_DATA, mode))
+    return netlink.by_name((_RTM_NEWLINK, frames.CREATE, body), name)
