@@ -181,7 +181,7 @@ test-kubernetes: kubernetes-lab
 
 # Compose files with runc and with AppSwitch, side by side (as root).
 test-compose: core
-	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh postgresql >/dev/null
+	@tools/debian-packages.sh --for-tests >/dev/null && tools/debian-packages.sh postgresql dnsmasq-base >/dev/null
 	@folder="$(COMPOSE_DIR)" && folder="$${folder:-$$(tools/compose.sh build/compose)}" && \
 	  COMPOSE_DIR="$$folder" $(VENV_PYTHON) -m pytest tests/external/compose/check_setups.py $(PYTEST_ARGS)
 

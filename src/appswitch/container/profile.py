@@ -9,7 +9,7 @@ from __future__ import annotations
 import errno
 from typing import Any
 
-from appswitch.linux.arch import MACHINE, NUMBERS
+from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import FilterAssembler
 
 MARK, _MARK_ARGUMENT = 0x61707377, 5
@@ -48,6 +48,8 @@ def _mark_condition(name: str, comparison: str) -> dict[str, Any]:
 def deny_marked_calls() -> bytes:
     """Return the BPF instructions that refuse the marked calls. They are prepended to the program's filter."""
     asm = FilterAssembler()
+    asm.load_arch()
+    asm.jump_equal(AUDIT_ARCH, no="check-mark")  # the profile also allows them in the 32-bit call table
     asm.load_nr()
     for number in _CALLS.values():
         asm.jump_equal(number, yes="check-mark")

@@ -1,7 +1,7 @@
 """Chooses a container's answer when both its engine's DNS server (e.g. Docker's) and the service table may know a name.
 
-The engine's answer wins if it has the name. A and AAAA must come from the same source, or a client would mix the
-addresses of two services. So for a query of one type, the engine is also asked for the other: the *sibling*.
+The engine's answer wins if it has the name. All types must come from the same source, or a client would mix the
+records of two services. So the engine is also asked for an address type other than the client's: the *sibling*.
 """
 
 from __future__ import annotations
@@ -12,14 +12,13 @@ from appswitch.dns import message as dns
 
 #: Seconds that the engine has to answer. It forwards unknown names to servers that may be unreachable.
 TIMEOUT = 1.0
-_SIBLINGS = {dns.A: dns.AAAA, dns.AAAA: dns.A}
 
 
-def sibling(query: bytes) -> bytes | None:
-    """Return a well-formed query with A and AAAA swapped, or None if it asks for neither."""
+def sibling(query: bytes) -> bytes:
+    """Return a well-formed query with another type: AAAA in place of A, and A in place of any other."""
     parsed = dns.parse_query(query)
-    other = _SIBLINGS.get(parsed.qtype)
-    return None if other is None else query[: parsed.end - 4] + other.to_bytes(2, "big") + query[parsed.end - 2 :]
+    other = dns.AAAA if parsed.qtype == dns.A else dns.A
+    return query[: parsed.end - 4] + other.to_bytes(2, "big") + query[parsed.end - 2 :]
 
 
 def has_records(answer: bytes | None) -> bool:
@@ -35,7 +34,6 @@ class CandidateAnswers:
     """The answers received so far for one query. `engine` and `sibling` are None until they arrive."""
 
     table: bytes
-    has_sibling: bool
     engine: bytes | None = None
     sibling: bytes | None = None
     timed_out: bool = False
@@ -44,5 +42,5 @@ class CandidateAnswers:
         """Return the answer for the client, or None if it must wait."""
         if has_records(self.engine) or has_records(self.sibling):
             return self.engine
-        complete = self.engine is not None and (self.sibling is not None or not self.has_sibling)
+        complete = self.engine is not None and self.sibling is not None
         return self.table if complete or self.timed_out else None

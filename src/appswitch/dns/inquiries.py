@@ -11,7 +11,7 @@ from __future__ import annotations
 import itertools
 from collections import Counter
 from collections.abc import Callable, Hashable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any
 
@@ -132,6 +132,8 @@ class Inquiries:
     ) -> list[Effect]:
         """Handle a client's well-formed query. `over_tcp` means that the client accepts an answer of any size."""
         query = dns.parse_query(raw)
+        if conf.any_size:
+            query = replace(query, max_size=dns.MAX_SIZE)
         key = upstream.key_of(query, raw)
         if (cached := self.cache.get(key, now)) is not None:
             answer, age = cached

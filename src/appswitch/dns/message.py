@@ -49,13 +49,15 @@ class Query:
     qclass: int
     end: int
     edns: Edns | None
+    #: The limit on `size`.
+    max_size: int = EDNS_SIZE
 
     @property
     def size(self) -> int:
         """The largest answer that this client accepts over UDP, in bytes."""
         if self.edns is None:
             return CLASSIC_UDP_SIZE
-        return max(CLASSIC_UDP_SIZE, min(self.edns.size, EDNS_SIZE))
+        return max(CLASSIC_UDP_SIZE, min(self.edns.size, self.max_size))
 
 
 def opcode(flags: int) -> int:
@@ -165,9 +167,9 @@ def record(owner: bytes, rtype: int, ttl: int, data: bytes) -> bytes:
     return owner + _FIELDS.pack(rtype, IN, ttl, len(data)) + data
 
 
-def opt(dnssec_ok: bool, rcode: int = 0) -> bytes:
+def opt(dnssec_ok: bool, rcode: int = 0, size: int = EDNS_SIZE) -> bytes:
     """Encode our OPT record: version 0, no options, and the upper bits of the extended `rcode`."""
-    return b"\0" + _FIELDS.pack(OPT, EDNS_SIZE, rcode >> 4 << 24 | (0x8000 if dnssec_ok else 0), 0)
+    return b"\0" + _FIELDS.pack(OPT, size, rcode >> 4 << 24 | (0x8000 if dnssec_ok else 0), 0)
 
 
 def parse_query(message: bytes) -> Query:

@@ -29,6 +29,8 @@ class ResolvConf:
     attempts: int
     rotate: bool
     over_tcp: bool
+    #: True if a client gets answers as long as it asks for by EDNS, because it has chosen these servers itself.
+    any_size: bool = False
 
 
 def parse_server(text: str) -> Server:

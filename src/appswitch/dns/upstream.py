@@ -20,14 +20,14 @@ _MIN_SOA_SIZE = 22  # bytes of data: two empty names and five numbers, of which 
 
 def key_of(query: dns.Query, raw: bytes) -> Hashable:
     """Return the cache key of a query: its name, type, class, and the flags that affect the answer."""
-    edns = None if query.edns is None else query.edns.dnssec_ok
+    edns = None if query.edns is None else (query.edns.dnssec_ok, max(query.size, dns.EDNS_SIZE))
     name = raw[dns.HEADER.size : query.end - 4].lower()  # length bytes are at most 63, so lower() leaves them alone
     return name, raw[query.end - 4 : query.end], query.flags & (dns.RD | dns.AD | dns.CD), edns
 
 
 def question(query: dns.Query, raw: bytes, ident: int) -> bytes:
     """Return the query to send upstream for the client's query, whose bytes are `raw`."""
-    extra = b"" if query.edns is None else dns.opt(query.edns.dnssec_ok)
+    extra = b"" if query.edns is None else dns.opt(query.edns.dnssec_ok, size=max(query.size, dns.EDNS_SIZE))
     header = dns.HEADER.pack(ident, query.flags & (dns.RD | dns.AD | dns.CD), 1, 0, 0, 1 if extra else 0)
     return header + raw[dns.HEADER.size : query.end] + extra
 

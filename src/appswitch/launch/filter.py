@@ -10,6 +10,7 @@ import errno
 import socket
 from collections.abc import Mapping
 
+from appswitch.launch import filter_32_bits
 from appswitch.linux import sockopt
 from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
@@ -90,21 +91,27 @@ MSG_FASTOPEN = 0x20000000
 CLONE_NEWNET = 0x40000000
 X32_BIT = 0x40000000  # set in the call numbers of the x32 ABI
 _AF_ALG, _AF_PACKET = 38, 17
+#: The levels and names of IP_HDRINCL and IPV6_HDRINCL. The latter also works at SOL_RAW.
+_OWN_HEADERS = ((socket.IPPROTO_IP, 3), (socket.IPPROTO_IPV6, 36), (255, 36))
 #: The kernel's limits for the arguments of socket(), and the bits of a socket type that have no meaning.
 _AF_MAX, _SOCK_MAX, _IPPROTO_MAX = 46, 11, 263
 _INVALID_TYPE_BITS = 0xFFFFFFFF & ~(0xF | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 
 
-def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> bytes:
+def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None, *, raw_icmp: bool = False) -> bytes:
     """Return the filter for this machine's architecture, as an array of struct sock_filter.
 
-    `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name.
+    `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name. `raw_icmp`
+    allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = FilterAssembler()
     asm.load_arch()
     asm.jump_equal(AUDIT_ARCH, yes="native")
-    asm.fail(errno.ENOSYS)  # i386 and other call tables
+    if trap == NOTIFY:
+        filter_32_bits.add(asm, range(IOCTL_FIRST, IOCTL_LAST + 1))
+    else:  # a tracer knows only the native call table
+        asm.fail(errno.ENOSYS)
     asm.label("native")
     asm.load_nr()
     if MACHINE == "x86_64":
@@ -122,8 +129,12 @@ def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None) -> by
     for verdict in sorted({verdicts[name] for name in TRAPPED}):
         asm.label(f"trap-{verdict}")
         asm.ret(verdict)
-    add_socket(asm)
+    add_socket(asm, raw_icmp=raw_icmp)
+    asm.label("setsockopt")
+    if raw_icmp:
+        _refuse_own_headers(asm)
     _add_sockopt(asm, "setsockopt", SET_SOCKET, verdicts["setsockopt"])
+    asm.label("getsockopt")
     _add_sockopt(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
     add_guards(asm, verdicts["ioctl"])
     return asm.assemble()
@@ -157,7 +168,7 @@ def add_guards(asm: FilterAssembler, trap: int) -> None:
     asm.fail(errno.EPERM)
 
 
-def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
+def add_socket(asm: FilterAssembler, others: int = ALLOW, *, raw_icmp: bool = False) -> None:
     """Emit the label `socket`, which allows only TCP, UDP, Unix, netlink and crypto sockets.
 
     Raw and packet sockets and host-wide families such as AF_VSOCK fail. `others` is the verdict for the allowed sockets
@@ -186,9 +197,14 @@ def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
     asm.load_arg(1)
     asm.mask(0xF)
     asm.jump_equal(socket.SOCK_DGRAM, yes="socket-other")
-    asm.jump_equal(socket.SOCK_RAW, yes="socket-denied")
+    asm.jump_equal(socket.SOCK_RAW, yes="raw" if raw_icmp else "socket-denied")
     asm.jump_equal(socket.SOCK_STREAM, yes="stream")
     asm.fail(errno.ESOCKTNOSUPPORT)
+    if raw_icmp:
+        asm.label("raw")
+        asm.load_arg(2)
+        asm.jump_equal(socket.IPPROTO_ICMP, yes="socket-other")
+        asm.jump_equal(socket.IPPROTO_ICMPV6, yes="socket-other", no="socket-denied")
     asm.label("stream")
     asm.load_arg(2)
     asm.jump_equal(0, yes="socket-native")
@@ -204,9 +220,19 @@ def add_socket(asm: FilterAssembler, others: int = ALLOW) -> None:
     asm.ret(ALLOW)
 
 
+def _refuse_own_headers(asm: FilterAssembler) -> None:
+    """Emit code that refuses IP_HDRINCL and IPV6_HDRINCL, with which a raw socket could forge TCP and UDP."""
+    for level, option in _OWN_HEADERS:
+        asm.load_arg(1)
+        asm.jump_equal(level, no=(other := asm.new_label()))
+        asm.load_arg(2)
+        asm.jump_equal(option, no=other)
+        asm.fail(errno.EPERM)
+        asm.label(other)
+
+
 def _add_sockopt(asm: FilterAssembler, name: str, at_socket_level: tuple[int, ...], trap: int) -> None:
-    """Emit the label `name` (getsockopt or setsockopt). It traps TCP options, most IP options and `at_socket_level`."""
-    asm.label(name)
+    """Emit code for `name` (getsockopt or setsockopt). It traps TCP options, most IP options and `at_socket_level`."""
     asm.load_arg(1)
     asm.jump_equal(socket.SOL_SOCKET, yes=f"{name}-socket")
     asm.jump_equal(socket.IPPROTO_TCP, yes=f"{name}-trap")

@@ -21,7 +21,6 @@ from functools import partial
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
-from appswitch.model.address import is_loopback
 from appswitch.model.relay_messages import Bound, RelayAnswer, WhoListens, WillBind
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.conntrack import FlowTable
@@ -46,7 +45,7 @@ log = logging.getLogger("appswitch.relay")
 
 class BoundPorts:
     """`on_query` receives workers' queries about TCP listeners, which use the same socket, and a function that sends
-    the answer. `on_ports` receives a program and all the ports that it serves beyond loopback. `owner_for` returns the
+    the answer. `on_ports` receives a program and all the sockets on which it serves. `owner_for` returns the
     attached program in the network namespace of the program with an id.
     """
 
@@ -59,7 +58,7 @@ class BoundPorts:
         loopback: Loopback,
         flows: FlowTable,
         on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None],
-        on_ports: Callable[[RelayProgram, list[int]], None],
+        on_ports: Callable[[RelayProgram, list[Socket]], None],
         owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
         self._loop, self._table, self._relays, self._loopback, self._flows = loop, table, relays, loopback, flows
@@ -117,6 +116,11 @@ class BoundPorts:
         self._on_message(0)
         if program in self._scan_timers:
             self._scan(program)
+
+    def serve(self, program: RelayProgram, port: int) -> None:
+        """Treat the program's socket at a port that the kernel chose as a server, so that anybody can answer it."""
+        if program in self._tracked:
+            self._scan(program, [port])
 
     def close(self) -> None:
         """Stop receiving messages. The rows stay for the next relay process."""
@@ -188,9 +192,8 @@ class BoundPorts:
             if sock.cookie in explicit or sock.port not in _EPHEMERAL:
                 address = table_form(sock.address)
                 explicit_sockets.append(Socket(address, sock.port, sock.dual))
-                if not sock.connected and not is_loopback(address):
-                    served.append(sock.port)
                 if not sock.connected and sock.cookie not in program.dns_cookies:
+                    served.append(explicit_sockets[-1])
                     wanted.setdefault((address, sock.port), sock)
         self._on_ports(program, served)
         needs_watch = self._loopback.set_bound(program, explicit_sockets)

@@ -46,6 +46,7 @@ from appswitch.relay.journal import first_datagram
 from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
+from appswitch.relay.multicast import Multicast
 from appswitch.relay.neighbours import Neighbours
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import FourTuple, Packet, Reason
@@ -132,6 +133,7 @@ class UdpRouter:
             self._engine_ports.reconcile,
             owner_for,
         )
+        self.multicast = Multicast(routes, self._recorder, self._bound_ports, self._engine_ports)
         self._local = LocalConversations(flows, loopback, self.offload, stats, self._random)
         self._sandboxes = SandboxConversations(
             table, flows, self._local, loopback, routes, outcomes, self._recorder, self._leave_or_refuse
@@ -211,6 +213,7 @@ class UdpRouter:
             self._sandboxes.attach(program)
             self._loopback.attach(program, has_rules=predecessor is not None)
             self._bound_ports.attach(program)
+            self.multicast.update_groups(program)
             self.offload.attach(program)
             self._update_health(program)
 
@@ -233,6 +236,7 @@ class UdpRouter:
         """Drop all state of a program that has ended. Call this before its descriptors are closed."""
         self._bound_ports.detach(program)
         self._engine_ports.reconcile(program, ())
+        self.multicast.detach(program)
         self._loopback.detach(program)
         self._sandboxes.detach(program)
         self._receiver_queries.cancel_all(program)

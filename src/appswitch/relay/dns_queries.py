@@ -173,8 +173,7 @@ class DnsQueries:
         self, query: bytes, from_table: bytes, submit: Callable[..., None], deliver: OnAnswer
     ) -> None:
         """Ask the container engine's resolver, with `from_table` as the fallback answer (see `dns.engine_first`)."""
-        sibling = engine_first.sibling(query)  # the same query for the other address family
-        answers = engine_first.CandidateAnswers(from_table, sibling is not None)
+        answers = engine_first.CandidateAnswers(from_table)
         done = False
 
         def on_result(field: str, value: bytes | bool) -> None:
@@ -190,5 +189,4 @@ class DnsQueries:
 
         timer = self._timers.call_later(engine_first.TIMEOUT, partial(on_result, "timed_out", True))
         submit(query, deliver=partial(on_result, "engine"))
-        if sibling is not None:
-            submit(sibling, deliver=partial(on_result, "sibling"))
+        submit(engine_first.sibling(query), deliver=partial(on_result, "sibling"))

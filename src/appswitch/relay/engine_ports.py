@@ -1,4 +1,4 @@
-"""Receives UDP that arrives for a container over its engine's network (Docker's bridge, for example). IPv4 only.
+"""Receives UDP that arrives for a container over its engine's network (Docker's bridge, for example).
 
 The program runs in a namespace of its own, so the relay binds the same ports in the engine's namespace (the sandbox),
 and forwards between the two. A hop is a conntrack entry for one direction, keyed by addresses and ports.
@@ -7,25 +7,28 @@ and forwards between the two. A hop is a conntrack entry for one direction, keye
 from __future__ import annotations
 
 import logging
+import resource
 import select
 import socket
 import struct
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model.address import MAPPED, is_loopback
+from appswitch.model.address import is_any, is_loopback, is_v4
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.service import UDP
 from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, UdpFlow
 from appswitch.relay.kept_sockets import PREFIX, KeptSockets
-from appswitch.relay.packets import FourTuple
+from appswitch.relay.loopback_clients import LoopbackClients
+from appswitch.relay.loopback_rules import Socket
+from appswitch.relay.packets import FourTuple, table_form
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.resumption import BY_ENGINE, SavedFlows
 from appswitch.table.outcomes import Outcomes
@@ -33,13 +36,39 @@ from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
 
-#: The limit on one program's ports, and how many datagrams of one port are read before others are served.
-_MAX_PORTS, _READS_PER_EVENT = 256, 64
+#: The limit on one program's sockets. They may also take no more than a quarter of the relay's descriptors.
+_MAX_SOCKETS = 32768
+#: How many datagrams of one port are read before others are served.
+_READS_PER_EVENT = 64
 _DNS_PORT = 53
 _IP_PKTINFO = 8
 #: struct in_pktinfo: the interface index, the local address, and the header's destination address.
 _PKTINFO = struct.Struct("=I4s4s")
-_UNSPECIFIED = bytes(4)
+#: struct in6_pktinfo: the address and the interface index.
+_PKTINFO6 = struct.Struct("=16s4x")
+_ANY4, _ANY6, _LOOPBACK4 = bytes(4), bytes(16), socket.inet_aton("127.0.0.1")
+
+#: A packed address and a port to bind in the sandbox.
+Binding = tuple[bytes, int]
+
+
+def bindings(served: Collection[Socket], is_open: Callable[[int], bool], *, ipv6: bool) -> list[Binding]:
+    """Return what to bind in the sandbox for a program's sockets, lowest ports first.
+
+    An open port gets the wildcard. A DNS server also gets loopback, where Docker's own server may forward to it.
+    """
+    wanted = set()
+    for sock in served:
+        if is_open(sock.port) and not is_loopback(sock.address):
+            if is_v4(sock.address) or sock.dual:
+                wanted.add((_ANY4, sock.port))
+            if ipv6 and not is_v4(sock.address):
+                wanted.add((_ANY6, sock.port))
+    if (_ANY4, _DNS_PORT) not in wanted:
+        servers = [sock.address for sock in served if sock.port == _DNS_PORT and (is_v4(sock.address) or sock.dual)]
+        wanted |= {(_LOOPBACK4, _DNS_PORT) for address in servers if is_any(address)}
+        wanted |= {(packets.packed(address), _DNS_PORT) for address in servers if is_loopback(address)}
+    return sorted(wanted, key=lambda binding: binding[::-1])
 
 
 class EnginePeer(NamedTuple):
@@ -52,7 +81,10 @@ class EnginePeer(NamedTuple):
 
     def send(self, payloads: Iterable[bytes]) -> None:
         """Send the program's datagrams to the peer, from the address that the peer used."""
-        source = [(socket.IPPROTO_IP, _IP_PKTINFO, _PKTINFO.pack(0, self.engine_address, _UNSPECIFIED))]
+        if len(self.engine_address) == 4:
+            source = [(int(socket.IPPROTO_IP), _IP_PKTINFO, _PKTINFO.pack(0, self.engine_address, _ANY4))]
+        else:
+            source = [(socket.IPPROTO_IPV6, socket.IPV6_PKTINFO, _PKTINFO6.pack(self.engine_address))]
         with suppress(OSError):  # the buffer is full or the port is closed: drop the datagrams
             for payload in payloads:
                 self.sock.sendmsg([payload], source, 0, self.address)
@@ -68,23 +100,32 @@ class EnginePorts:
     _kept: KeptSockets
     _saved: SavedFlows
     _release_port: Callable[[int, int], None]  # closes the relay's other sockets at a sandbox id and port
-    _sockets: dict[RelayProgram, dict[int, socket.socket]] = field(default_factory=dict)
+    _sockets: dict[RelayProgram, dict[Binding, socket.socket]] = field(default_factory=dict)
 
-    def reconcile(self, program: RelayProgram, bound: Iterable[int]) -> None:
+    def __post_init__(self) -> None:
+        self._loopback_clients = LoopbackClients(self._loop)
+
+    def reconcile(self, program: RelayProgram, served: Collection[Socket]) -> None:
         """Open and close sockets to match the ports that the program has bound now."""
         if program.container is None or program.engine_socket is None or program.identity is None:
             return
         tags = program.identity.tags
-        wanted = sorted({port for port in bound if program.container.is_port_open(port, "udp", tags)})[:_MAX_PORTS]
+        is_open = partial(program.container.is_port_open, protocol="udp", tags=tags)
+        wanted = bindings(served, is_open, ipv6=any(len(each) == 16 for each in program.engine_addresses))
+        if len(wanted) > (limit := min(_MAX_SOCKETS, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)):
+            log.warning("%s has too many UDP ports: only the lowest %d are open at its address", program.name, limit)
+            del wanted[limit:]
         sockets = self._sockets.pop(program, {})
-        for port in sockets.keys() - wanted:
-            self._loop.forget(sockets[port].fileno())
-            self._kept.close(_key(program, port), sockets.pop(port), program.sandbox_id)
-            self._flows.port_closed(program.id, port)
-        for port in wanted - sockets.keys():
-            self._release_port(program.sandbox_id, port)
+        if unwanted := sockets.keys() - wanted:
+            self._loopback_clients.detach(program)
+        for binding in unwanted:
+            self._loop.forget(sockets[binding].fileno())
+            self._kept.close(_key(program, binding), sockets.pop(binding), program.sandbox_id)
+            self._flows.port_closed(program.id, binding[1])
+        for binding in wanted - sockets.keys():
+            self._release_port(program.sandbox_id, port := binding[1])
             try:
-                sock = sockets[port] = self._open(program, port)
+                sock = sockets[binding] = self._open(program, binding)
             except OSError as error:
                 log.error("UDP port %d of %s is not open at its engine's address: %s", port, program.name, error)
             else:
@@ -92,67 +133,86 @@ class EnginePorts:
         if sockets:
             self._sockets[program] = sockets
 
-    def _open(self, program: RelayProgram, port: int) -> socket.socket:
+    def socket_at(self, program: RelayProgram, port: int, size: int = 4) -> socket.socket | None:
+        """Return the sandbox's socket for a port of the program, for addresses of `size` bytes."""
+        return self._sockets.get(program, {}).get((bytes(size), port))
+
+    def _open(self, program: RelayProgram, binding: Binding) -> socket.socket:
         """Return the previous relay process's socket at this port of the sandbox, or bind one. Raises OSError."""
-        if inherited := self._kept.take(_key(program, port)):
+        if inherited := self._kept.take(_key(program, binding)):
             sock = socket.socket(fileno=inherited[0])
             sock.setblocking(False)
             return sock
+        address, port = binding
+        family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
         with program.outer_network():
-            sock = socket.socket(socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+            sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
         try:
-            sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
-            self._kept.bind(sock, port, program.sandbox_id)
+            if family == socket.AF_INET:
+                sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
+            else:
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+                sock.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_RECVPKTINFO, 1)
+            self._kept.bind(sock, port, program.sandbox_id, packets.text(address))
         except OSError:
             sock.close()
             raise
-        self._kept.keep(_key(program, port), sock.fileno())
+        self._kept.keep(_key(program, binding), sock.fileno())
         return sock
 
     def resume(self, program: RelayProgram, port: int, address: tuple[str, int], engine_address: bytes) -> None:
         """Reopen the conversation of a client at `address` after a restart, if policy still allows it."""
-        sock, client = self._sockets.get(program, {}).get(port), socket.inet_aton(address[0])
+        sock, client = self.socket_at(program, port, len(engine_address)), _packed(address[0])
         if sock is not None and (local_address := program.receiving_address(client, address[1], engine_address, port)):
             peer = EnginePeer(sock, address, engine_address, local_address)
             self._admit(program, peer, port, client + struct.pack("!HH", port, address[1]), time.monotonic())
 
     def begin(self, program: RelayProgram, sent: FourTuple, now: float) -> Hop | None:
         """Start a conversation that the program sends from one of these ports. Return None for any other port."""
-        sock = self._sockets.get(program, {}).get(sent.source_port)
-        if sock is None or len(sent.source) != 4:
+        if (sock := self.socket_at(program, sent.source_port, size := len(sent.source))) is None:
             return None
         flow, key = self._flows.create(program.id, now), sent.key()
-        peer = EnginePeer(sock, (packets.text(sent.destination), sent.port), _UNSPECIFIED, sent.source)
+        peer = EnginePeer(sock, (packets.text(sent.destination), sent.port), bytes(size), sent.source)
         # The peer's reply may arrive at any address of the sandbox.
-        self._add_hops(flow, program, peer, key[4:], set(program.engine_addresses) - {sent.source})
+        self._add_hops(flow, program, peer, key[size:], set(program.engine_addresses) - {sent.source})
         return self._flows.add_hop(flow, program.id, key, peer)
 
     def _add_hops(
         self, flow: UdpFlow, program: RelayProgram, peer: EnginePeer, key_tail: bytes, sources: set[bytes]
     ) -> None:
-        """Add a hop to the peer for each IPv4 source address. `key_tail` is the peer's address and both ports."""
+        """Add a hop to the peer for each source of its family. `key_tail` is the peer's address and both ports."""
         for source in sources:
-            if len(source) == 4:
+            if len(source) == len(peer.engine_address):
                 self._flows.add_hop(flow, program.id, source + key_tail, peer)
 
     def _on_readable(self, program: RelayProgram, sock: socket.socket, port: int, _events: int) -> None:
         for _ in range(_READS_PER_EVENT):
             try:
-                payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO.size))
+                payload, ancillary, _, address = sock.recvmsg(1 << 16, socket.CMSG_SPACE(_PKTINFO6.size))
             except OSError:
                 return
-            client, client_port = socket.inet_aton(address[0]), address[1]
-            _, _, pktinfo = ancillary[0]
-            _, engine_address, _ = _PKTINFO.unpack(pktinfo)
+            client, client_port, address = _packed(address[0]), address[1], address[:2]
+            engine_address, destination = _destination(ancillary)
+            if is_loopback(table_form(client)) and is_loopback(table_form(destination)):
+                reply = EnginePeer(sock, address, destination, destination).send
+                self._loopback_clients.forward(program, address, (destination, port), payload, reply)
+                continue
             # The program's reply to port 53 would be treated as a DNS query.
-            if self._is_forged(program, MAPPED + client) or client_port == _DNS_PORT:
+            if self._is_forged(program, table_form(client)) or client_port == _DNS_PORT:
+                continue
+            is_to_group = program.has_multicast and destination != engine_address
+            if is_to_group and client in program.engine_addresses:  # its own namespace has delivered that
+                continue
+            if len(client) == 16 and engine_address not in program.engine_addresses:  # link-local or multicast
                 continue
             key_tail, now = client + struct.pack("!HH", port, client_port), time.monotonic()
             hop = self._flows.find(program.id, engine_address + key_tail, now)
             known = None if hop is None else hop.to
-            if isinstance(known, EnginePeer) and known.engine_address in (engine_address, _UNSPECIFIED):
+            if isinstance(known, EnginePeer) and known.engine_address in (engine_address, _ANY4, _ANY6):
                 local_address = known.local_address
-            elif receiving := program.receiving_address(client, client_port, engine_address, port):
+            elif receiving := (
+                engine_address if is_to_group else program.receiving_address(client, client_port, engine_address, port)
+            ):
                 local_address = receiving
                 # If the program already has a direct conversation with this client, its replies use that one.
                 if hop is None or isinstance(known, EnginePeer):
@@ -161,9 +221,9 @@ class EnginePorts:
                         continue
             else:
                 continue
-            packet = packets.udp(client, client_port, local_address, port, payload, with_checksum=False)
-            if packet is not None:
-                program.write(packet, packets.deferred_checksum(packet))
+            to = destination if is_to_group else local_address
+            if (packet := packets.udp(client, client_port, to, port, payload, with_checksum=False)) is not None:
+                program.write(packet, packets.deferred_checksum(packet), program.further_macs.get(local_address, b""))
 
     def _is_forged(self, program: RelayProgram, client: bytes) -> bool:
         """Return whether an outside sender uses a program's address, or a loopback one.
@@ -179,10 +239,11 @@ class EnginePorts:
 
     def _admit(self, program: RelayProgram, peer: EnginePeer, port: int, key_tail: bytes, now: float) -> bool:
         """Start the conversation if policy allows it. Another container is checked by its identity."""
-        client = MAPPED + socket.inet_aton(peer.address[0])
+        client = table_form(_packed(peer.address[0]))
         sandbox = self._table.sandboxes.at(client, self._table.sandboxes.of(program.container))
         party = outsider(client) if sandbox is None else sandbox.party(self._table.policy.access())
-        if not self._outcomes.admit(party, [program.service_row(port, MAPPED + peer.local_address)], per_datagram=True):
+        row = program.service_row(port, table_form(peer.local_address))
+        if not self._outcomes.admit(party, [row], per_datagram=True):
             return False
         # A separate owner, so that a flood from outside cannot evict the program's own conversations.
         flow = self._flows.create(("outside", program.id), now)
@@ -193,5 +254,16 @@ class EnginePorts:
         return True
 
 
-def _key(program: RelayProgram, port: int) -> str:
-    return f"{PREFIX}engine/{program.id}/{port}"
+def _packed(host: str) -> bytes:
+    return socket.inet_pton(socket.AF_INET6 if ":" in host else socket.AF_INET, host)
+
+
+def _destination(ancillary: list[Any]) -> tuple[bytes, bytes]:
+    """Return a datagram's local address, and the destination in its header, which differs for a group or broadcast."""
+    level, _, pktinfo = ancillary[0]
+    return _PKTINFO.unpack(pktinfo)[1:] if level == socket.IPPROTO_IP else _PKTINFO6.unpack(pktinfo) * 2
+
+
+def _key(program: RelayProgram, binding: Binding) -> str:
+    address, port = binding
+    return f"{PREFIX}engine/{program.id}/{port}" + ("" if address == _ANY4 else f"/{address.hex()}")

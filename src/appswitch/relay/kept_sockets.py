@@ -38,8 +38,8 @@ class KeptSockets:
         self._inherited: dict[str, list[int]] = {}
         self._to_forget: dict[str, None] = {}
         self._retry = Timer(loop, self._flush)
-        #: The network namespaces and ports of the latest closed sockets, whose copies may still be open.
-        self._closing: dict[tuple[int, int], None] = {}
+        #: The network namespaces, families and ports of the latest closed sockets, whose copies may still be open.
+        self._closing: dict[tuple[int, int, int], None] = {}
 
     @property
     def has_inherited(self) -> bool:
@@ -81,25 +81,25 @@ class KeptSockets:
         """Close a socket and its copies. `sandbox_id` names its container's network namespace, if it is in one."""
         if key in self._kept and sandbox_id:
             sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)
-            self._closing[sandbox_id, sock.getsockname()[1]] = None
+            self._closing[sandbox_id, sock.family, sock.getsockname()[1]] = None
             if len(self._closing) > self._limit:
                 del self._closing[next(iter(self._closing))]
         sock.close()
         self.forget(key)
 
-    def bind(self, sock: socket.socket, port: int, sandbox_id: int) -> None:
+    def bind(self, sock: socket.socket, port: int, sandbox_id: int, host: str = "") -> None:
         """Bind to a port, even if a copy of a socket that `close` has closed still has it. Raises OSError."""
         try:
-            sock.bind(("", port))
+            sock.bind((host, port))
         except OSError as error:
-            if error.errno != errno.EADDRINUSE or (sandbox_id, port) not in self._closing:
+            if error.errno != errno.EADDRINUSE or (sandbox_id, sock.family, port) not in self._closing:
                 raise
             sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 1)  # of two such sockets, the newer one receives
             try:
-                sock.bind(("", port))
+                sock.bind((host, port))
             finally:
                 sock.setsockopt(SOL_SOCKET, SO_REUSEADDR, 0)
-        self._closing.pop((sandbox_id, port), None)
+        self._closing.pop((sandbox_id, sock.family, port), None)
 
     def _flush(self) -> None:
         while self._to_forget:

@@ -260,7 +260,11 @@ def datagram_packet(four_tuple: FourTuple, payload: bytes = b"") -> Packet | Non
 
 
 def icmp(source: bytes, destination: bytes, message: bytes) -> bytes:
-    return _ip(source, destination, ICMP, message)
+    """Build an ICMP or ICMPv6 packet. The latter's checksum covers the addresses, so it is computed anew."""
+    if len(source) == 4:
+        return _ip(source, destination, ICMP, message)
+    checksum = internet_sum(_pseudo_header(source, destination, ICMPV6, len(message)) + message[:2] + message[4:])
+    return _ip(source, destination, ICMPV6, message[:2] + checksum.to_bytes(2, "big") + message[4:])
 
 
 def split_in_two(packet: bytes, identification: int) -> list[bytes]:

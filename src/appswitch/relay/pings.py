@@ -1,4 +1,4 @@
-"""Forwards a container's ICMP echo requests over its engine's network, so ping works as under runc. IPv4 only."""
+"""Forwards a container's ICMP echo requests over its engine's network, so ping works as under runc."""
 
 from __future__ import annotations
 
@@ -13,10 +13,11 @@ from appswitch.linux.timers import Timer
 from appswitch.model.routing.results import Deny
 from appswitch.relay import packets
 from appswitch.relay.neighbours import Neighbours
-from appswitch.relay.packets import ICMP, Packet, Reason
+from appswitch.relay.packets import ICMP, ICMPV6, Packet, Reason
 from appswitch.relay.program import RelayProgram
 
-_ECHO_REQUEST, _ECHO_REPLY = b"\x08\0", b"\0\0"
+#: The type and code of a request and of a reply, by protocol.
+_ECHO_REQUEST, _ECHO_REPLY = {ICMP: b"\x08\0", ICMPV6: b"\x80\0"}, {ICMP: b"\0\0", ICMPV6: b"\x81\0"}
 _HEADER_SIZE = 8
 #: Seconds without a request after which a program's socket is closed.
 IDLE_TIMEOUT = 30.0
@@ -38,23 +39,22 @@ class Pings:
 
     def __init__(self, loop: EventLoop, neighbours: Neighbours) -> None:
         self._loop, self._neighbours = loop, neighbours
-        self._pingers: dict[RelayProgram, _Pinger] = {}
+        self._pingers: dict[tuple[RelayProgram, int], _Pinger] = {}  # by program and protocol
 
     def forward(self, program: RelayProgram, packet: Packet) -> bool:
         """Forward or deny an echo request. Return False for any other packet, or if it cannot be sent."""
-        request = packet.transport
-        is_echo = packet.protocol == ICMP and request.startswith(_ECHO_REQUEST) and len(request) >= _HEADER_SIZE
-        if not is_echo or packet.is_fragment or len(packet.source) != 4 or program.engine_socket is None:
+        request, protocol = packet.transport, ICMP if len(packet.source) == 4 else ICMPV6
+        is_echo = packet.protocol == protocol and request.startswith(_ECHO_REQUEST[protocol])
+        if not is_echo or len(request) < _HEADER_SIZE or packet.is_fragment or program.engine_socket is None:
             return False
         route = self._neighbours.route(program, packets.table_form(packet.destination), 0, ICMP)
         if isinstance(route, Deny):
             program.refuse(packet, Reason.POLICY)
             return True
-        if route is None:
+        if route is None or len(address := packets.packed(route)) != len(packet.source):
             return False
-        address = packets.packed(route)
         try:
-            pinger = self._pingers.get(program) or self._open(program)
+            pinger = self._pingers.get((program, protocol)) or self._open(program, protocol)
             pinger.idle_timer.start(IDLE_TIMEOUT)
             pinger.sock.sendto(request, (packets.text(address), 0))
         except OSError:
@@ -64,24 +64,32 @@ class Pings:
         pinger.targets[address + request[4:6]] = packet.destination, packet.source
         return True
 
-    def _open(self, program: RelayProgram) -> _Pinger:
+    def _open(self, program: RelayProgram, protocol: int) -> _Pinger:
+        family = socket.AF_INET if protocol == ICMP else socket.AF_INET6
         with program.outer_network():
-            sock = socket.socket(socket.AF_INET, socket.SOCK_RAW | socket.SOCK_NONBLOCK, ICMP)
-        pinger = self._pingers[program] = _Pinger(sock, Timer(self._loop, partial(self.detach, program)))
+            sock = socket.socket(family, socket.SOCK_RAW | socket.SOCK_NONBLOCK, protocol)
+        pinger = _Pinger(sock, Timer(self._loop, partial(self._close, program, protocol)))
+        self._pingers[program, protocol] = pinger
         self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_reply, program, pinger))
         return pinger
 
     def _on_reply(self, program: RelayProgram, pinger: _Pinger, _events: int) -> None:
+        sock = pinger.sock
         with suppress(OSError):  # nothing more to read
             for _ in range(_READS_PER_EVENT):
-                reply = packets.parse(pinger.sock.recv(1 << 16))
-                if reply is None or not reply.transport.startswith(_ECHO_REPLY):
-                    continue
-                if (addresses := pinger.targets.get(reply.source + reply.transport[4:6])) is not None:
-                    program.write(packets.icmp(*addresses, reply.transport))
+                reply, (sender, *_) = sock.recvfrom(1 << 16)
+                if sock.proto == ICMP:  # only there, the IP header comes too
+                    reply = reply[(reply[0] & 15) * 4 :]
+                addresses = pinger.targets.get(socket.inet_pton(sock.family, sender) + reply[4:6])
+                if addresses is not None and reply.startswith(_ECHO_REPLY[sock.proto]):
+                    program.write(packets.icmp(*addresses, reply))
 
     def detach(self, program: RelayProgram) -> None:
-        if (pinger := self._pingers.pop(program, None)) is not None:
+        for protocol in (ICMP, ICMPV6):
+            self._close(program, protocol)
+
+    def _close(self, program: RelayProgram, protocol: int) -> None:
+        if (pinger := self._pingers.pop((program, protocol), None)) is not None:
             pinger.idle_timer.cancel()
             self._loop.forget(pinger.sock.fileno())
             pinger.sock.close()

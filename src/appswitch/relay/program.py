@@ -44,6 +44,7 @@ class RelayProgram:
         #: Whether it is a container that sees its engine address as its own, and uses its engine's resolv.conf.
         self.engine_first = self.container is not None and self.container.engine_first
         self.has_engine_names = self.container is not None and self.container.has_engine_names
+        self.has_multicast = self.container is not None and self.container.has_multicast
         #: The kernel's id (cookie) of its sandbox, or 0 if it is not a container.
         self.sandbox_id = 0 if self.container is None else self.container.sandbox
         #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.
@@ -106,6 +107,9 @@ class RelayProgram:
         self.attachments = tuple(attachments)
         self.engine_addresses = tuple(_parse_address(each.address) for each in attachments)
         self.addresses.update(self.engine_addresses)
+        subnets = (each.subnet for each in attachments if self.has_multicast and ":" not in each.address)
+        #: The packed broadcast addresses of its networks, if it may use them.
+        self.broadcast_addresses = {each.broadcast_address.packed for each in subnets if each.num_addresses > 2}
         if self.engine_first and self.diag is not None and device.LINK_HEADER_SIZE[self.kind]:
             with suppress(OSError), self.own_network():  # it may have ended
                 carrier, interfaces = socket.if_nametoindex(DEVICE), ethernet.interfaces()

@@ -240,8 +240,7 @@ class Relay:
                 fast_path.flush()
             if self._answer_from_cache(program, frame):
                 continue
-            packet = _parse_frame(program.kind, frame)
-            if packet is not None and not packets.is_multicast_or_broadcast(packet.destination):
+            if (packet := _parse_frame(program.kind, frame)) is not None:
                 if self._on_packet(program, packet):
                     budget -= NEW_CONVERSATION_COST
                 budget -= max(0, len(packet.payloads) - 1)  # a packet may be a batch of several datagrams
@@ -253,6 +252,9 @@ class Relay:
 
     def _on_packet(self, program: RelayProgram, packet: packets.Packet) -> bool:
         """Handle a packet on the slow path. Return whether it was costly, because it had to be routed."""
+        if packets.is_multicast_or_broadcast(packet.destination) or packet.destination in program.broadcast_addresses:
+            self._datagrams.multicast.on_packet(program, packet)
+            return program.has_multicast
         if not program.may_send_from(packet.source):
             self._stats.add("spoofed")
             return False

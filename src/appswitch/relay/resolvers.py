@@ -61,7 +61,7 @@ class Resolvers:
         elif chosen is None or program is None:
             self._submit(self._default_forwarder(program), query, program_id, over_tcp, deliver)
         else:
-            servers = replace(resolv_conf.parse(f"nameserver {unpack(chosen)}"), over_tcp=over_tcp)
+            servers = replace(resolv_conf.parse(f"nameserver {unpack(chosen)}"), over_tcp=over_tcp, any_size=True)
             if self._uses_gateways(program):
                 deliver = partial(self._fall_back_to_gateways, query, program_id, over_tcp, deliver)
             self._submit(self._engine_forwarder(program), query, program_id, over_tcp, deliver, servers)

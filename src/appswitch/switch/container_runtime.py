@@ -347,6 +347,7 @@ class _RuntimeCall:
                 as_engine=container.engine_first and container.private and ":" not in vip,
                 gateway=network.gateway(engine),
                 interfaces=network.interfaces(engine),
+                multicast=container.has_multicast,
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
             own_sysctls = config["linux"].get("sysctl") or {}

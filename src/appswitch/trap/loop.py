@@ -36,7 +36,7 @@ from appswitch.table.counters import Counters
 from appswitch.table.ends import INITIAL_SIZE, TCP
 from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
 from appswitch.trap.call_state import CallState
-from appswitch.trap.calls import HANDLERS, accept, detached_route
+from appswitch.trap.calls import HANDLERS, accept, detached_route, socket_32_bits
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.generators import Generator
 from appswitch.trap.generators.ptrace import PtraceGenerator
@@ -64,6 +64,7 @@ _RESTART_TIMEOUT, _DETACH_RETRY_INTERVAL = 0.05, 0.2
 #: Exited programs are detached in batches of this size, a millisecond or two each, so that calls are served in between.
 _DETACH_BATCH = 8
 _BY_NUMBER = {NUMBERS[name]: handler for name, handler in HANDLERS.items() if name in NUMBERS}
+_BY_NUMBER |= dict.fromkeys(socket_32_bits.NUMBERS, socket_32_bits.refuse)
 _TRAPPED = {*_BY_NUMBER, NUMBERS["socket"]}
 
 

@@ -150,19 +150,23 @@ def test_call_tables_of_i386_and_x32(shared: Switch, c_program: Callable[..., Pa
 
 
 @pytest.mark.x86_64
-def test_an_i386_program_cannot_run(shared: Switch, public: Path, tmp_path: Path) -> None:
+def test_an_i386_program_runs_and_its_socket_fails_with_a_notice(shared: Switch, public: Path, tmp_path: Path) -> None:
     source, target = tmp_path / "i386.c", public / "i386"
     source.write_text(_EXIT_WITH_7)
     if not target.exists():
         compile_c(str(source), str(target), "-m32", "-nostdlib", "-static", "-fno-pic", "-no-pie")
         target.chmod(0o755)
-    assert subprocess.run([target], check=False).returncode in (7, -11)  # as this kernel runs such programs or not
-    assert shared.check([target]).returncode == -11
+    native, inside = subprocess.run([target], check=False).returncode, shared.check([target])
+    assert inside.returncode == native in (7, -11)  # as this kernel runs such programs or not
+    assert inside.stderr.count("a 32-bit program cannot use the network") == (native == 7)
 
 
 _EXIT_WITH_7 = """
 void _start(void)
 {
+	int result, arguments[] = {2, 1, 0}; /* of socket(), which is called twice by socketcall() */
+	for (int turn = 0; turn < 2; turn++)
+		__asm__ volatile("int $0x80" : "=a"(result) : "a"(102), "b"(1), "c"(arguments) : "memory");
 	__asm__ volatile("int $0x80" : : "a"(1), "b"(7));
 	for (;;)
 		*(volatile int *)0;

@@ -2,11 +2,15 @@
 
 import errno
 import itertools
+import re
 import socket
+from pathlib import Path
 
 import pytest
 
+from appswitch.container import init, profile
 from appswitch.launch import filter
+from appswitch.launch.filter_32_bits import TABLE
 from appswitch.linux.arch import AUDIT_ARCH, NUMBERS
 from appswitch.linux.bpf.classic import ALLOW, ERRNO, NOTIFY
 from system.security.filters import run
@@ -16,8 +20,36 @@ FOREIGN_ARCHES = (0x40000003, 0x40000028, 0xC000003E ^ 0xC00000B7 ^ AUDIT_ARCH, 
 
 
 def test_a_foreign_call_table_is_unavailable() -> None:
-    for number, arch in itertools.product(range(600), FOREIGN_ARCHES):
+    for number, arch in itertools.product(range(600), set(FOREIGN_ARCHES) - {TABLE.arch}):
         assert run(number, 2, 1, arch=arch) == ERRNO | errno.ENOSYS
+
+
+@pytest.mark.x86_64
+def test_a_32_bit_program_has_none_of_the_calls_that_are_trapped_or_guarded() -> None:
+    header = Path("/usr/include/x86_64-linux-gnu/asm/unistd_32.h").read_text()
+    numbers = {name: int(number) for name, number in re.findall(r"__NR_(\w+) (\d+)", header)}
+    refused = {*filter.TRAPPED, "getsockopt", "setsockopt", "sendto", "sendmsg", "sendmmsg", "setns", "socketcall"}
+    for name, number in numbers.items():
+        is_refused = (name in refused and not name.startswith("epoll")) or name.startswith("io_uring")
+        wanted = NOTIFY if name == "socket" else ERRNO | errno.ENOSYS if is_refused else ALLOW
+        assert run(number, 2, 1, arch=TABLE.arch) == wanted, name
+    allowed = [each for each in range(22) if run(numbers["socketcall"], each, arch=TABLE.arch) == ALLOW]
+    assert allowed == [8, 10, 12, 13, 17, 19]  # socketpair, recv, recvfrom, shutdown, recvmsg, recvmmsg
+    for request in (0x890B, 0x894C, 0x8BFF):
+        assert run(numbers["ioctl"], 3, request, arch=TABLE.arch) == ERRNO | errno.ENOSYS
+    for name in ("unshare", "seccomp", "landlock_restrict_self"):
+        marked = numbers[name], 0, 0, 0, 0, 0, profile.MARK
+        assert run(*marked, arch=TABLE.arch, code=init.seccomp_filter()) == ERRNO | errno.EPERM
+
+
+def test_a_containers_raw_sockets_send_only_icmp() -> None:
+    code = init.seccomp_filter()
+    for family, protocol in itertools.product((socket.AF_INET, socket.AF_INET6), range(263)):
+        answer = run(NUMBERS["socket"], family, socket.SOCK_RAW, protocol, code=code)
+        assert answer == (ALLOW if protocol in (1, 58) else ERRNO | errno.EPERM)
+    for level, option in ((0, 3), (41, 36), (255, 36)):  # IP_HDRINCL and IPV6_HDRINCL
+        assert run(NUMBERS["setsockopt"], 3, level, option, code=code) == ERRNO | errno.EPERM
+    assert run(NUMBERS["setsockopt"], 3, 0, socket.IP_TTL, code=code) == NOTIFY
 
 
 @pytest.mark.x86_64

@@ -20,27 +20,27 @@ FOUND, EMPTY = answer("NOERROR", "db. 600 A 172.18.0.2"), answer()
 
 
 def test_the_engines_records_win_without_waiting_for_the_sibling() -> None:
-    assert CandidateAnswers(TABLE, True, FOUND).choose() == FOUND
+    assert CandidateAnswers(TABLE, FOUND).choose() == FOUND
 
 
 @pytest.mark.parametrize("rcode", ["NXDOMAIN", "SERVFAIL", "REFUSED", "NOERROR"])
 def test_the_table_answers_if_the_engine_has_neither_type(rcode: str) -> None:
     miss = answer(rcode)
-    assert CandidateAnswers(TABLE, True, miss).choose() is None
-    assert CandidateAnswers(TABLE, True, miss, miss).choose() == CandidateAnswers(TABLE, False, miss).choose() == TABLE
+    assert CandidateAnswers(TABLE, miss).choose() is None
+    assert CandidateAnswers(TABLE, miss, miss).choose() == TABLE
 
 
 def test_a_and_aaaa_come_from_the_same_source() -> None:
-    assert CandidateAnswers(TABLE, True, EMPTY, FOUND).choose() == EMPTY
-    assert CandidateAnswers(TABLE, True, None, FOUND, timed_out=True).choose() is None
+    assert CandidateAnswers(TABLE, EMPTY, FOUND).choose() == EMPTY
+    assert CandidateAnswers(TABLE, None, FOUND, timed_out=True).choose() is None
 
 
 def test_a_silent_engine_is_not_waited_for() -> None:
-    assert CandidateAnswers(TABLE, True).choose() is None
-    assert CandidateAnswers(TABLE, True, timed_out=True).choose() == TABLE
+    assert CandidateAnswers(TABLE).choose() is None
+    assert CandidateAnswers(TABLE, timed_out=True).choose() == TABLE
 
 
-@pytest.mark.parametrize(("asked", "other"), [("A", "AAAA"), ("AAAA", "A"), ("SRV", None)])
-def test_siblings(asked: str, other: str | None) -> None:
+@pytest.mark.parametrize(("asked", "other"), [("A", "AAAA"), ("AAAA", "A"), ("SRV", "A"), ("CNAME", "A")])
+def test_siblings(asked: str, other: str) -> None:
     sibling = engine_first.sibling(bytes(dnslib.DNSRecord.question("db", asked).pack()))
-    assert (sibling and dnslib.QTYPE[dnslib.DNSRecord.parse(sibling).q.qtype]) == other
+    assert dnslib.QTYPE[dnslib.DNSRecord.parse(sibling).q.qtype] == other

@@ -104,6 +104,11 @@ class Container(NamedTuple):
         return self.engine_first and not self.table_first
 
     @property
+    def has_multicast(self) -> bool:
+        """Whether IPv4 multicast and broadcast cross its engine's network, as under runc."""
+        return self.engine_first and self.plain
+
+    @property
     def owns_port_53(self) -> bool:
         """Whether DNS on its loopback is left alone. With an `appswitch.*` label, our names must resolve there."""
         asks_loopback = any(
