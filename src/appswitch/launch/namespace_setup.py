@@ -237,7 +237,8 @@ def _connect_device(route: netlink.Requests, index: int, plan: NamespacePlan, *,
             messages += _address_messages(index, source, deprecated=True)
         messages.append(netlink.default_route_message(index, socket.AF_INET6, source))
         messages.append(netlink.no_route_message(socket.AF_INET6, _MULTICAST_V6, 8))
-    route.ask(*messages)
+    if messages:
+        route.ask(*messages)
     if not plan.as_engine:
         engine_devices.add_addresses(route, index, engine)
     if ipv6:
