@@ -66,7 +66,7 @@ class Bench:
         self.relay._loop.turn(0)
 
     def fd(self, number: int) -> int:
-        return self.relay._programs[number].fd
+        return self.relay._programs.get(number).fd
 
     def close(self) -> None:
         self.relay.close()

@@ -136,7 +136,7 @@ def begun(bench: Bench, kinds: tuple[str, str] = ("tun-vnet", "tun-vnet")) -> tu
     one.send(frame(b"first"))
     bench.turn()
     assert b"first" in two.recv(100)
-    bench.relay._programs[1].last_iteration = bench.relay._iteration - 1
+    bench.relay._programs.get(1).last_iteration = bench.relay._iteration - 1
     return one, two
 
 
@@ -180,7 +180,7 @@ def test_a_batch_has_no_more_than_fits(bench: Bench, monkeypatch: pytest.MonkeyP
 @pytest.mark.parametrize("kind", ["tun-vnet", "tun"])
 def test_a_batch_is_forwarded_whole_or_segmented_over_several_turns(bench: Bench, kind: str) -> None:
     one, two = begun(bench, ("tun-vnet", kind))
-    bench.relay._programs[1].last_iteration = bench.relay._iteration - 1
+    bench.relay._programs.get(1).last_iteration = bench.relay._iteration - 1
     for _ in range(2):
         one.send(frame(b"x" * MAX_SEGMENTS * 5, left=Unfinished(20, 5)))
     bench.turn()
@@ -228,6 +228,6 @@ def test_detaching_a_program_removes_its_fast_path(bench: Bench) -> None:
     flows = bench.relay._datagrams
     assert flows is not None
     assert isinstance(flows.fast_paths[1], fast_path.FastPath)
-    program = bench.relay._programs[1]
+    program = bench.relay._programs.get(1)
     bench.relay._detach(program)
     assert program.id not in flows.fast_paths

@@ -185,7 +185,7 @@ def test_only_the_contacted_remote_peer_may_answer_from_any_port(bench: Bench) -
     asked = packets.parse(datagram(vip, 1000, B, 69))
     assert asked is not None
     away = RemotePeer(("192.0.2.1", 7), life, DATA, 0, pack(vip), 0, pack(B), 69, ())
-    across.open_flow(bench.relay._programs[1], asked.four_tuple, away, 0.0)
+    across.open_flow(bench.relay._programs.get(1), asked.four_tuple, away, 0.0)
 
     def hears(kind: int = ANSWER, source: str = B, port: int = 1000, life: bytes = life, group: str = "1") -> bool:
         ports = next(bench.numbers) + 5000, port

@@ -127,7 +127,7 @@ def bench(tmp_path: Path) -> Iterator[Bench]:
 
 def test_one_turn_serves_all_programs_however_much_one_sends(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     flooding, modest = bench.attach(1), bench.attach(2)
-    endless = {program.fd for program in bench.relay._programs.values() if program.id == 1}
+    endless = {program.fd for program in bench.relay._programs.owners_last() if program.id == 1}
     real = device.read_frame
     reads = Counter[int]()
 
