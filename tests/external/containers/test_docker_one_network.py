@@ -1,6 +1,5 @@
 """A container, its execs and the containers that join it are one network. `make test-compose` compares it with runc."""
 
-import json
 import subprocess
 import sys
 from collections.abc import Callable, Iterator
@@ -15,11 +14,7 @@ from external.containers.machine import Machine
 from external.containers.probing import ask
 from support import needs
 from support.modes import MYSELF, Person
-from support.program import wait_until
 from support.released import Versions
-
-#: A port in the kernel's ephemeral range, which is a service only because it was bound explicitly.
-HIGH_PORT = 51820
 
 
 @pytest.fixture(scope="module")
@@ -61,36 +56,6 @@ def test_an_exec_sees_connections_until_they_end(docker: Machine) -> None:
     docker.sh(f"docker exec -d drains sh -c '{count} >/tmp/first; while {count}; do sleep 0.1; done; touch /tmp/end'")
     assert docker.until("docker exec drains grep . /tmp/first") == "1"
     docker.sh("docker kill holds; docker exec drains sh -c 'until [ -e /tmp/end ]; do sleep 0.1; done'")
-
-
-def test_the_network_outlives_its_first_container(docker: Machine) -> None:
-    stoppable = BOX + " sh -c 'trap exit TERM; {} & wait'"
-    docker.sh(f"{RUN} -d --network front --name first {stoppable.format('sleep inf')}")
-    docker.sh(f"{RUN} -d --network container:first --name second {stoppable.format(f'probe serve {HIGH_PORT}')}")
-    docker.sh(f"{RUN} -d --network front --name client {BOX}")
-    assert namespace(docker, "first") == namespace(docker, "second")
-    first, _ = (row["id"] for row in docker.ask("ps") if row["name"] == "first")
-
-    def wait_for_ports() -> None:
-        def protocols() -> list[str]:
-            running = {row["id"] for row in docker.ask("ps")}
-            rows = [row for row in docker.ask("services") if row["port"] == HIGH_PORT]
-            return sorted(row["protocol"] if row["program"] in running else "stale" for row in rows)
-
-        wait_until(lambda: protocols() == ["tcp", "udp"], lambda: f"one row of each: {protocols()}")
-
-    wait_for_ports()
-    assert ask(docker, "first", "127.0.0.1", HIGH_PORT) == ["127.0.0.1"] * 2
-    tagged = json.loads(docker.sh(f"appswitch tag {first} tier=1 -o json"))
-    assert len(tagged) == 2
-    docker.sh(f"appswitch stop --program {first}; docker wait first")
-    assert docker.sh("docker inspect -f {{.State.Running}} second") == "true"
-    [vip] = {row["vip"] for row in docker.ask("ps") if row["name"] == "first"}
-    for step in ("true", "appswitch up --upgrade"):
-        docker.sh(step)
-        wait_for_ports()
-        assert all(answer[0].isdigit() for answer in ask(docker, "client", vip, HIGH_PORT))
-        assert docker.sh("docker exec second probe look_up client")[0].isdigit()
 
 
 def test_a_container_with_another_identity_has_its_own_network(docker: Machine) -> None:

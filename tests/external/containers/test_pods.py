@@ -115,3 +115,21 @@ def test_only_root_on_its_node_reaches_a_closed_port_of_a_pod(machine: Machine, 
     assert "hello" not in machine.refusal(f"setpriv --reuid 1000 busybox {get}")
     assert "hello" not in kubelet.exec(kubelet.start(kubelet.pod("native", {}, handler=""), "main"), get)
     assert "appswitch.ports" in machine.sh("appswitch denials")
+
+
+def test_a_pods_network_outlives_its_first_container(machine: Machine, kubelet: Kubelet) -> None:
+    port = 51820  # in the ephemeral range, so it is a service only because it was bound explicitly
+    pod, stoppable = kubelet.pod("pair", {"appswitch.name": "pair"}), "sh -c 'trap exit TERM; {} & wait'"
+    first = kubelet.start(pod, "first", stoppable.format("sleep inf"))
+    second = kubelet.start(pod, "second", stoppable.format(f"probe serve {port}"))
+    client = kubelet.start(kubelet.pod("asks", {}), "main")
+    machine.wait_service("pair", 2)
+    assert kubelet.exec(first, f"probe serve {port}") == "EADDRINUSE"
+    oldest = min(row["id"] for row in machine.ask("ps") if row["name"] == "pair")
+    assert len(json.loads(machine.sh(f"appswitch tag {oldest} tier=1 -o json"))) > 1
+    for step in (f"stop --program {oldest}", "up --upgrade"):
+        machine.sh(f"appswitch {step}")
+        wait_until(lambda: all(row["program"] != oldest for row in machine.ask("services")), machine.logs)
+        machine.wait_service("pair", 2)
+        assert kubelet.exec(client, f"probe ask udp pair {port}")[0].isdigit()
+        assert kubelet.exec(second, "probe look_up asks.default.pod")[0].isdigit()
