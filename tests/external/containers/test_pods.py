@@ -122,7 +122,7 @@ def test_a_pods_network_outlives_its_first_container(machine: Machine, kubelet: 
     pod, stoppable = kubelet.pod("pair", {"appswitch.name": "pair"}), "sh -c 'trap exit TERM; {} & wait'"
     first = kubelet.start(pod, "first", stoppable.format("sleep inf"))
     second = kubelet.start(pod, "second", stoppable.format(f"probe serve {port}"))
-    client = kubelet.start(kubelet.pod("asks", {}), "main")
+    client = kubelet.start(kubelet.pod("asks", {"appswitch.name": "asks"}), "main")
     machine.wait_service("pair", 2)
     assert kubelet.exec(first, f"probe serve {port}") == "EADDRINUSE"
     oldest = min(row["id"] for row in machine.ask("ps") if row["name"] == "pair")
@@ -132,4 +132,4 @@ def test_a_pods_network_outlives_its_first_container(machine: Machine, kubelet: 
         wait_until(lambda: all(row["program"] != oldest for row in machine.ask("services")), machine.logs)
         machine.wait_service("pair", 2)
         assert kubelet.exec(client, f"probe ask udp pair {port}")[0].isdigit()
-        assert kubelet.exec(second, "probe look_up asks.default.pod")[0].isdigit()
+        assert kubelet.exec(second, "probe look_up asks")[0].isdigit()
