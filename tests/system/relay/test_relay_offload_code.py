@@ -57,7 +57,7 @@ class Place:
         self.id = self.name = name
         self.kind, self.addresses = kind, {4: address4, 6: address6}
         self.namespace = os.open("/proc/thread-self/ns/net", os.O_RDONLY | os.O_CLOEXEC)
-        self.diag = Diag()
+        self.diag, self.mac = Diag(), b""
         missing = [features.TUN] * bool(device.LINK_HEADER_SIZE[kind]) + [features.VNET] * (
             not device.has_vnet_header(kind)
         )
