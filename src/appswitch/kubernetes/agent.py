@@ -48,6 +48,7 @@ class Agent:
         self._updates: queue.SimpleQueue[Update | Exception] = queue.SimpleQueue()
         self._connection: client.ControlConnection | None = None
         self._sent: Report = {}
+        self._lease_ends_at = 0.0
         self._status, self._status_file = "", status_file
         self._warnings: set[str] = set()
 
@@ -69,7 +70,9 @@ class Agent:
                 self._disconnect(str(error))
                 self._check_mount()
             if self._status_file:
-                problem = self._status if self._connection is None else joiner and joiner.problem
+                # Go by the lease, not the connection: in a rollout, two agents take that from each other.
+                is_synced = time.monotonic() < self._lease_ends_at
+                problem = (joiner and joiner.problem) if is_synced else self._status
                 probe.write_status(self._status_file, problem or "")
 
     def _start_thread(self, work: Callable[[], None]) -> None:
@@ -118,7 +121,7 @@ class Agent:
         report = self._state.report()
         for message in messages(self._sent, report, lease):
             self._connection.request(message)
-        self._sent = report
+        self._sent, self._lease_ends_at = report, time.monotonic() + lease
         if self._set_status("synced: the switch handles ClusterIPs", logging.INFO) and self._ready_file:
             self._ready_file.touch()
 
