@@ -27,12 +27,14 @@ def main(values: Values) -> int:
         raise UsageError("inspect takes one NAME, virtual IP, program id, pid or instance")
     result = inspection(ask(values, Inspect(target=values.args[0])))
     programs, services = result["programs"], result["services"]
+    paths = dict.fromkeys((row["path"], row["path_reason"]) for row in programs if row.get("path"))
     summary = [
         ("name", app_tags.row_label(result)),
         ("state", health(Counter(row.get("state", "up") for row in services))),
         ("virtual ip", result["vip"]),
         ("owner", ", ".join(map(user_name, result["owners"]))),
         ("tags", [*result["tags"], *result.get("engine_tags", ())]),
+        *(("path", f"{path}: {reason}") for path, reason in paths),
         ("programs", f"{len(programs)} on this host"),
         ("services", len(services)),
         ("connections", len(result["connections"])),
@@ -68,8 +70,10 @@ COMMAND = Command(
     """
 It shows the identity, the programs and connections on this host, the listeners on all hosts, the state of
 each one that is not up, and the last 20 denials. Only an instance's own host shows the reason for its state.
+For a container of this host, it shows whether its path is direct or its engine's network, and why.
 
-JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options],
-services: [as `services`], connections: [as `ps --connections`], denials: [as `denials`]}.""",
+JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options,
+path and path_reason], services: [as `services`], connections: [as `ps --connections`],
+denials: [as `denials`]}.""",
     takes_args=True,
 )

@@ -1,6 +1,6 @@
 """Decides which containers run natively, under plain runc without AppSwitch, and which warning the user gets.
 
-A *plain* container has no appswitch.* label. With `engine_first`, it uses its engine's DNS and addresses.
+A *plain* container has no appswitch.* label. With *scoped* names, nobody relies on its name in AppSwitch.
 """
 
 from __future__ import annotations
@@ -19,13 +19,9 @@ _NATIVE_WARNING = (
     "{cause}, so it runs natively and those rules hold. It has no AppSwitch name, and policy cannot restrict "
     "its own connections. To run it under AppSwitch, give it any appswitch.* label or annotation"
 )
-_RULES_IGNORED_WARNING = (
-    "{cause}, but firewall rules and routes do not apply to its connections with other programs of AppSwitch, "
-    "and those that it sets itself apply to no TCP connection: use a policy, or run it with runc"
-)
-_EXEC_WARNING = (
-    "firewall rules and routes that this exec sets do not apply to the container: "
-    "use a policy, or create the container with CAP_NET_ADMIN"
+_ROUTES_WARNING = (
+    "{cause}. Firewall rules hold, but routes and devices that it adds itself carry no TCP connection: "
+    "run it with runc if it needs them"
 )
 
 
@@ -33,7 +29,7 @@ class Mode(NamedTuple):
     """How a container runs."""
 
     native: bool = False  # runc runs it unchanged
-    firewalled: bool = False  # its network namespace must be marked, to stay on the engine's network from now on
+    firewalled: bool = False  # its network namespace has rules or may get some, so it stays on the engine's network
     warning: str = ""
 
 
@@ -46,21 +42,24 @@ def decide(options: ContainerOptions, config: Document, *, on_host: bool, firewa
         if not options.plain:
             raise Refusal(HOST_NETWORK)
         return Mode(native=True)
-    if _may_set_rules(config["process"]):
+    if may_set_rules(config["process"]):
         cause = "this container may set firewall rules and routes (CAP_NET_ADMIN)"
     elif firewalled:
         cause = "this container shares a network namespace that has firewall rules of its own"
     else:
         return Mode()
-    if options.plain and options.engine_first:
+    if options.plain and options.scoped:
         return Mode(native=True, firewalled=True, warning=_NATIVE_WARNING.format(cause=cause))
-    return Mode(warning=_RULES_IGNORED_WARNING.format(cause=cause))
+    return Mode(
+        firewalled=True, warning=_ROUTES_WARNING.format(cause=cause) if may_set_rules(config["process"]) else ""
+    )
 
 
 def exec_warning(main: Document, process: Document) -> str:
     """Return the warning for an exec that gains CAP_NET_ADMIN, or "". A container that has it was warned at start."""
-    return _EXEC_WARNING if _may_set_rules(process) and not _may_set_rules(main) else ""
+    is_new = may_set_rules(process) and not may_set_rules(main)
+    return _ROUTES_WARNING.format(cause="this exec may set firewall rules and routes (CAP_NET_ADMIN)") if is_new else ""
 
 
-def _may_set_rules(process: Document) -> bool:
+def may_set_rules(process: Document) -> bool:
     return "CAP_NET_ADMIN" in ((process.get("capabilities") or {}).get("bounding") or ())

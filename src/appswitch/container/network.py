@@ -27,7 +27,6 @@ _SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ip
 _MARKER_ALIAS = b"appswitch: native"
 _RTM_NEWLINK, _RTM_GETLINK, _IFLA_IFALIAS = 16, 18, 20
 _LOOPBACK_IFINFOMSG = struct.pack("=BxHiII", 0, 0, 1, 0, 0)
-_NETLINK_NETFILTER, _NFT_GETRULE = 12, 10 << 8 | 7
 
 
 def socket_in_namespace(pid: int) -> int:
@@ -140,27 +139,8 @@ def mark_firewalled(pid: int) -> None:
         route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
 
 
-def has_firewall(path: str, *, by_rules: bool) -> bool:
-    """Return whether the namespace at `path` is marked or, with `by_rules`, has any firewall rule. Raises OSError.
-
-    The switch's connections would bypass those rules, so its containers may be left to runc. `by_rules` detects a
-    service mesh, for example. It does not suit Docker, which adds rules of its own.
-    """
+def is_marked_firewalled(path: str) -> bool:
+    """Return whether `mark_firewalled` was called for the namespace at `path`. Raises OSError."""
     with other_namespace.of_file(path):
         [link] = netlink.query(_RTM_GETLINK, frames.REQUEST, _LOOPBACK_IFINFOMSG)
-        alias = frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0")
-        return alias == _MARKER_ALIAS or (by_rules and (_has_nftables() or _has_legacy_tables()))
-
-
-def _has_nftables() -> bool:
-    try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as sock:
-            sock.send(frames.pack(_NFT_GETRULE, frames.DUMP, bytes(4), 1))
-            return any(kind not in (frames.DONE, frames.ERROR) for kind, _, _ in frames.messages(sock.recv(1 << 16)))
-    except OSError:  # a kernel without nftables
-        return False
-
-
-def _has_legacy_tables() -> bool:
-    paths = (Path("/proc/thread-self/net", name) for name in ("ip_tables_names", "ip6_tables_names"))
-    return any(path.exists() and path.read_bytes() for path in paths)
+    return frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0") == _MARKER_ALIAS

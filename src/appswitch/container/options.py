@@ -26,7 +26,7 @@ _PREFIX, _TAG = "appswitch.", "tag."
 _WITHOUT_LABEL = (ProgramSpec.tags, ProgramSpec.hostname, ProgramSpec.host_port)
 #: The fields that a label of the same name sets.
 _LABELS = {field.option: field for field in FIELDS if field not in _WITHOUT_LABEL}
-_KEYS = (*_LABELS, "ports", "drain")
+_KEYS = (*_LABELS, "ports", "drain", "path")
 _MAX_PORTS = 2048
 _MAX_UNSCOPED_LENGTH = 136
 #: The default and maximum time, in seconds, that open connections get before a container receives its stop signal.
@@ -54,6 +54,8 @@ class ContainerOptions(NamedTuple):
         """Whether it keeps the resolv.conf that its engine has written."""
         return self.engine_first and not self.table_first
 
+    by_engine: bool = False  # appswitch.path=engine is set
+
     def is_stop_signal(self, signal_name: str) -> bool:
         """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
         stop_signals = _signal_number("TERM"), _signal_number(self.stop_signal)
@@ -79,6 +81,8 @@ def decide(facts: Facts, *, scoped: bool = False, outside_first: bool = False) -
     With `outside_first`, a plain container keeps its engine's resolv.conf and hosts on the default bridge too.
     """
     settings = _user_settings(facts)
+    if (path := settings.pop("path", "auto")) not in ("auto", "engine"):  # it only asks for less, so it is no key
+        raise Refusal(f"{_PREFIX}path takes auto or engine, not {path[:80]!r}")
     for key in settings:
         if key.replace("_", "-") in ("host-port", "host-ports"):
             raise Refusal(
@@ -112,6 +116,7 @@ def decide(facts: Facts, *, scoped: bool = False, outside_first: bool = False) -
         scoped,
         engine_first=engine_first,
         plain=not settings,
+        by_engine=path == "engine",
         alias="" if "name" in settings or name == facts.name else facts.name.lower(),
         group_ports=None if "ports" in settings else sorted(facts.published)[:_MAX_PORTS],
         table_first=engine_first and not has_engine_dns and (bool(settings) or not outside_first),

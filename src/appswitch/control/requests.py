@@ -232,11 +232,13 @@ class ServeContainer(ControlRequest, op="container"):
 class ReportKubernetes(ControlRequest, op="kubernetes"):
     """Reports the node agent's changes. A value of None removes an entry.
 
-    Each pod has its tags, whether a NetworkPolicy selects it, and its UID.
+    Each pod has its tags, whether a NetworkPolicy selects it, and its UID. `detours` has any other cause for which one
+    of `pods` stays on the pod network.
     """
 
     services: Mapping[str, object] = {}
     pods: Mapping[str, tuple[Sequence[str], bool | None, str] | None] = {}
+    detours: Mapping[str, str] = {}
     lease: Annotated[float, (0, cluster_ip.MAX_LEASE)] = 0  # seconds for which the report stays valid
 
 

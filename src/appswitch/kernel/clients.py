@@ -101,7 +101,8 @@ class RouteMaps:
     def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
         caller = Caller(client.identity, client.egress)
         decision, _ = self._decisions.connect(caller, destination, port, is_live=self._is_live)
-        assert not isinstance(decision, Translate)  # only pods have ClusterIPs
+        if isinstance(decision, Translate):  # the hooks cannot take a detour over a container engine's network
+            decision = decision.untranslated
         return decision
 
     def _is_live(self, row: Service) -> bool:

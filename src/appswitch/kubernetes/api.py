@@ -19,6 +19,7 @@ import urllib3
 from kubernetes import client, config
 
 from appswitch.control.errors import SwitchError
+from appswitch.kubernetes import policy_apis
 from appswitch.kubernetes.retry import retry_after_seconds
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, Update
 
@@ -65,6 +66,7 @@ class Api:
         settings.retries = False
         shared = client.ApiClient(settings)
         self._core, self._apis = client.CoreV1Api(shared), client.ApisApi(shared)
+        self._custom = client.CustomObjectsApi(shared)
         self._list_methods: dict[str, Callable[..., Any]] = {
             PODS: partial(self._core.list_pod_for_all_namespaces, field_selector=f"spec.nodeName={node}"),
             SERVICES: self._core.list_service_for_all_namespaces,
@@ -83,11 +85,22 @@ class Api:
         return self._poll_groups() if kind == GROUPS else self._list_and_watch(kind)
 
     def _poll_groups(self) -> Iterator[Update]:
-        """Yield the names of the cluster's API groups periodically, because they cannot be watched."""
+        """Yield the cluster's API groups with their kinds periodically, because they cannot be watched."""
         while True:
-            groups = {group["name"]: True for group in _call(self._apis.get_api_versions)["groups"]}
+            groups = policy_apis.discover(self._get)
             yield Update(GROUPS, groups, complete=True, confirmed=time.monotonic())
             time.sleep(DISCOVERY_INTERVAL)
+
+    def _get(self, path: str, accept: str) -> Any:
+        """Return the document at a path below /apis. None means that its own API server is missing, or forbids it."""
+        if not path:
+            return _call(self._apis.get_api_versions, _headers={"Accept": accept})
+        try:
+            return _call(self._custom.get_api_resources, group=path.partition("/")[0], version=path.partition("/")[2])
+        except ApiServerError as error:
+            if error.status not in (HTTPStatus.FORBIDDEN, HTTPStatus.NOT_FOUND, HTTPStatus.SERVICE_UNAVAILABLE):
+                raise
+            return None
 
     def _list_and_watch(self, kind: str) -> Iterator[Update]:
         try:

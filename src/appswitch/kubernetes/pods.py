@@ -12,13 +12,13 @@ from appswitch.model.identity import MAX_TAG_COUNT, MAX_TAGS_SIZE
 
 #: The tag value for an empty label. A tag's value cannot be empty, and no label can have this value.
 EMPTY = "-"
-#: API groups with network policies of their own kinds, which the agent cannot evaluate.
-OTHER_POLICY_GROUPS = frozenset({"cilium.io", "crd.projectcalico.org", "crd.antrea.io", "policy.networking.k8s.io"})
 
 _MAX_KEY_LENGTH = 63
 #: Space reserved for the tags that the switch adds itself: namespace, network and access.
 _RESERVED_BYTES, _RESERVED_TAGS = 160, 4
 _ANNOTATION = "appswitch.tag."
+#: Network plugins shape the traffic of a pod with one of these annotations.
+_BANDWIDTH = ("kubernetes.io/ingress-bandwidth", "kubernetes.io/egress-bandwidth")
 #: Labels that controllers generate. They are dropped first if not all labels fit.
 _GENERATED_LABELS = ("pod-template-hash", "controller-revision-hash", "pod-template-generation", "controller-uid")
 
@@ -31,6 +31,7 @@ class Pod(NamedTuple):
     labels: Mapping[str, str]
     tags: tuple[str, ...]
     omitted: tuple[str, ...]
+    has_bandwidth_limit: bool = False
 
 
 class NetworkPolicy(NamedTuple):
@@ -60,7 +61,8 @@ def read_pod(item: Object) -> Pod:
             bytes_left -= len(tag) + 1
         else:
             omitted.append(key)
-    return Pod(meta["namespace"], meta["uid"], labels, tuple(sorted(tags)), tuple(omitted))
+    is_limited = any(key in (meta.get("annotations") or {}) for key in _BANDWIDTH)
+    return Pod(meta["namespace"], meta["uid"], labels, tuple(sorted(tags)), tuple(omitted), is_limited)
 
 
 def tag_key(label: str) -> str:

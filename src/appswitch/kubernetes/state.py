@@ -8,8 +8,9 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.control.requests import ReportKubernetes
-from appswitch.kubernetes import pods, services
+from appswitch.kubernetes import pods, policy_apis, services
 from appswitch.kubernetes.services import Entries, Object
+from appswitch.model.containers import detours
 from appswitch.model.containers.engine_tags import LABEL, misplaced_labels
 from appswitch.model.routing.cluster_ip import MAX_LEASE
 
@@ -86,13 +87,20 @@ class AgentState:
         if "services" not in self._report:
             self._report["services"] = self._services()
         if "pods" not in self._report:
-            policies, unknown = self._objects[POLICIES].values(), self._other_policies()
-            # Each pod has its tags, whether a network policy selects it (None if that is unknown), and its uid.
-            self._report["pods"] = {
-                key: (pod.tags, pods.is_selected(pod, policies) or (None if unknown else False), pod.uid)
-                for key, pod in self._objects[PODS].items()
-            }
+            unknown = bool(self._other_policies())
+            self._report["pods"] = {key: self._pod(pod, unknown) for key, pod in self._objects[PODS].items()}
         return dict(self._report)
+
+    def _pod(self, pod: pods.Pod, has_other_policies: bool) -> tuple[object, ...]:
+        """Return a pod's tags, whether a policy selects it (None if unknown), its uid, and any cause of a detour."""
+        selected = pods.is_selected(pod, self._objects[POLICIES].values()) or (None if has_other_policies else False)
+        if has_other_policies:
+            return pod.tags, selected, pod.uid, detours.OTHER_POLICY
+        return (
+            (pod.tags, selected, pod.uid, detours.BANDWIDTH)
+            if pod.has_bandwidth_limit
+            else (pod.tags, selected, pod.uid)
+        )
 
     def _services(self) -> Entries:
         """Recompute the entries of outdated Services, and return the entries of all."""
@@ -107,7 +115,7 @@ class AgentState:
 
     def _other_policies(self) -> list[str]:
         """Return the cluster's API groups whose network policies the agent cannot evaluate."""
-        return [] if self._ignore_other_policies else sorted(pods.OTHER_POLICY_GROUPS & self._objects[GROUPS].keys())
+        return [] if self._ignore_other_policies else policy_apis.with_other_policies(self._objects[GROUPS])
 
     def warnings(self) -> set[str]:
         texts = set()
@@ -140,6 +148,8 @@ def messages(sent: Report, report: Report, lease: float) -> Iterator[ReportKuber
             if size > MESSAGE_SIZE:
                 yield ReportKubernetes(**changes)
                 changes, size = {}, 0
+            if section == "pods" and value is not None and len(value) > 3:  # released switches take three fields
+                changes.setdefault("detours", {})[key], value = value[3], value[:3]
             changes.setdefault(section, {})[key] = value
             size += len(json.dumps([key, value]))
     yield ReportKubernetes(**changes, lease=lease)

@@ -33,6 +33,7 @@ class Acceptor:
     When the listener has been shut down, it stops and calls `on_shutdown`.
 
     `on_ready` replaces `accept_pending` as the handler of the listener's events, so that C code can accept instead.
+    `run_accept` gets the function that calls accept(2), so that it can run it as another user.
     """
 
     def __init__(
@@ -44,12 +45,13 @@ class Acceptor:
         *,
         on_shutdown: Callback = lambda: None,
         on_ready: Callback | None = None,
+        run_accept: Callable[[Callable[[], Any]], Any] = lambda accept: accept(),
         batch: int = BATCH,
         retry_delay: float = RETRY_DELAY,
     ) -> None:
         self._loop, self.fd, self._batch, self._retry_delay = loop, fd, batch, retry_delay
         self._on_accept, self._on_exhausted = on_accept, on_exhausted
-        self._on_shutdown, self._on_ready = on_shutdown, on_ready
+        self._on_shutdown, self._on_ready, self._run_accept = on_shutdown, on_ready, run_accept
         self._watching = False
         #: Ends the watch, or cancels the retry during a pause.
         self._cancel: Callback | None = None
@@ -87,7 +89,7 @@ class Acceptor:
 
     def _accept_one(self) -> bool:
         try:
-            fd, address = view(self.fd)._accept()  # type: ignore[attr-defined]
+            fd, address = self._run_accept(view(self.fd)._accept)  # type: ignore[attr-defined]
         except OSError as error:
             if error.errno in _EXHAUSTED:
                 raise

@@ -7,7 +7,7 @@ import os
 import struct
 import threading
 from collections.abc import Callable
-from typing import NamedTuple
+from typing import NamedTuple, TypeVar
 
 from appswitch.linux import libc
 from appswitch.linux.arch import MACHINE
@@ -16,6 +16,7 @@ from appswitch.linux.arch import MACHINE
 _SYSCALL_NUMBERS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
 _PR_GET_DUMPABLE, _PR_SET_DUMPABLE = 3, 4
 _UNCHANGED = -1
+_T = TypeVar("_T")
 
 
 class Credentials(NamedTuple):
@@ -31,13 +32,14 @@ def of_thread(tid: int) -> Credentials:
     return Credentials(int(fields[b"Uid"][1]), int(fields[b"Gid"][1]), [int(word) for word in fields[b"Groups"]])
 
 
-def call_as(credentials: Credentials, function: Callable[[], object]) -> None:
+def call_as(credentials: Credentials, function: Callable[[], _T]) -> _T:
     """Call `function` in a new thread with these credentials. Needs root. Raises OSError, or what `function` raises.
 
     The thread keeps its real and saved user ID, so that the other user can neither signal nor trace it.
     """
     setgroups, setresgid, setresuid = _SYSCALL_NUMBERS[MACHINE]
     errors: list[Exception] = []
+    results: list[_T] = []
 
     def run() -> None:
         try:
@@ -46,7 +48,7 @@ def call_as(credentials: Credentials, function: Callable[[], object]) -> None:
                 libc.syscall(setgroups, len(groups), struct.pack(f"{len(groups)}I", *groups))
             libc.syscall(setresgid, _UNCHANGED, credentials.gid, _UNCHANGED)
             libc.syscall(setresuid, _UNCHANGED, credentials.uid, _UNCHANGED)
-            function()
+            results.append(function())
         except Exception as error:
             errors.append(error)
 
@@ -61,3 +63,4 @@ def call_as(credentials: Credentials, function: Callable[[], object]) -> None:
         libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)
     if errors:
         raise errors[0]
+    return results[0]

@@ -115,7 +115,8 @@ def replace_copy(items: list[NftItem], prefix: bytes) -> None:
         elif item.kind == _RULE:
             attributes |= _iptables_rule(item, prefix)
         requests.append(_request(item.kind, item.family, attributes, _APPEND if item.kind == _RULE else _CREATE))
-    _commit(requests)
+    if requests:
+        _commit(requests)
 
 
 def _iptables_rule(rule: NftItem, prefix: bytes) -> dict[int, bytes]:
@@ -155,7 +156,9 @@ def _request(kind: int, family: int, attributes: dict[int, bytes], flags: int = 
 
 
 def _commit(requests: list[bytes]) -> None:
-    begin, end = (frames.pack(kind, frames.REQUEST, bytes([0, 0, 0, _SUBSYSTEM]), 0) for kind in (_BATCH_BEGIN, _BATCH_END))
+    begin, end = (
+        frames.pack(kind, frames.REQUEST, bytes([0, 0, 0, _SUBSYSTEM]), 0) for kind in (_BATCH_BEGIN, _BATCH_END)
+    )
     if len(batch := b"".join([begin, *requests, end])) > _MAX_COPY_SIZE:
         raise OSError(errno.EMSGSIZE, f"they exceed {_MAX_COPY_SIZE >> 20} MiB")
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER) as sock:

@@ -25,7 +25,7 @@ _SOCKET_ID = struct.Struct("!HH16s16s")  # two ports and two addresses; the inte
 _INTERFACE, _LOOPBACK = struct.Struct("=I"), 1
 _ANY_COOKIE = b"\xff" * 8
 # Offsets in struct inet_diag_msg. Its second byte is the socket's state.
-_PORT_OFFSET, _ADDRESS_OFFSET, _INTERFACE_OFFSET, _COOKIE_OFFSET, _ATTRIBUTES_OFFSET = 4, 8, 40, 44, 72
+_PORT_OFFSET, _ADDRESS_OFFSET, _INTERFACE_OFFSET, _COOKIE_OFFSET, _UID_OFFSET, _ATTRIBUTES_OFFSET = 4, 8, 40, 44, 64, 72
 
 
 class UdpSocket(NamedTuple):
@@ -36,6 +36,7 @@ class UdpSocket(NamedTuple):
     port: int
     dual: bool
     connected: bool
+    uid: int = 0
 
 
 class UdpDiag:
@@ -75,7 +76,8 @@ class UdpDiag:
                 cookie_low, cookie_high = struct.unpack_from("=II", body, _COOKIE_OFFSET)
                 address = body[_ADDRESS_OFFSET : _ADDRESS_OFFSET + (4 if family == socket.AF_INET else 16)]
                 dual = family == socket.AF_INET6 and frames.attributes(body, _ATTRIBUTES_OFFSET).get(_V6ONLY) == b"\0"
-                sockets.append(UdpSocket(cookie_low | cookie_high << 32, address, port, dual, body[1] == _ESTABLISHED))
+                cookie, (uid,) = cookie_low | cookie_high << 32, struct.unpack_from("=I", body, _UID_OFFSET)
+                sockets.append(UdpSocket(cookie, address, port, dual, body[1] == _ESTABLISHED, uid))
         return sockets
 
     def watch_destruction(self) -> None:

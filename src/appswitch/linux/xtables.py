@@ -34,7 +34,10 @@ class _Layout(NamedTuple):
     matches: int
 
 
-_LAYOUTS = {socket.AF_INET: _Layout(socket.IPPROTO_IP, 88, 112), socket.AF_INET6: _Layout(socket.IPPROTO_IPV6, 140, 168)}
+_LAYOUTS = {
+    socket.AF_INET: _Layout(socket.IPPROTO_IP, 88, 112),
+    socket.AF_INET6: _Layout(socket.IPPROTO_IPV6, 140, 168),
+}
 
 
 class LegacyTable(NamedTuple):

@@ -22,7 +22,7 @@ from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, TELL, Datagram
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import is_link_local
-from appswitch.model.containers import engine_tags
+from appswitch.model.containers import detours, engine_tags
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.identity import Tags, vip_behind
@@ -136,7 +136,15 @@ class UdpRouter:
         self.multicast = Multicast(routes, self._recorder, self._bound_ports, self._engine_ports)
         self._local = LocalConversations(flows, loopback, self.offload, stats, self._random)
         self._sandboxes = SandboxConversations(
-            table, flows, self._local, loopback, routes, outcomes, self._recorder, self._leave_or_refuse
+            table,
+            flows,
+            self._local,
+            loopback,
+            routes,
+            outcomes,
+            self._recorder,
+            self._leave_or_refuse,
+            self._reopen_ports,
         )
         self._remote = RemoteConversations(
             flows, relays, table, stats, outcomes, self._programs, self._programs_at, self._random, self.affinity, saved
@@ -152,6 +160,10 @@ class UdpRouter:
 
         self._watchers.callback(watcher.close)
         self._watchers.callback(self._loop.on_readable(watcher.fd, on_readable))
+
+    def _reopen_ports(self, program: RelayProgram) -> None:
+        self._engine_ports.reconcile(program, ())
+        self._bound_ports.on_retag(program)
 
     def _programs_at(self, address: bytes) -> list[RelayProgram]:
         return self._by_vip.get(vip_behind(address), [])
@@ -413,6 +425,11 @@ class UdpRouter:
         lookup = self._routes.lookup(caller, destination, port, UDP, rows, known=known)
         if lookup.target is not None:  # an address that a container engine assigned
             return self._sandboxes.begin(program, packet, lookup, now)
+        if found := self._routes.detour(caller, lookup):
+            target, address = found[sent.source_port % len(found)]  # the same one after a restart
+            if detours.applies(self._table.sandboxes.of(program.container), target):
+                return self._sandboxes.begin_detour(program, packet, target, address, now)
+            lookup = lookup._replace(rows=[row for row in rows if self._table.sandboxes.owns(target, row)])
         decision = self._routes.decide(caller, lookup)
         self._outcomes.audit_decision(decision, program.id, (destination, port))
         if isinstance(decision, Reach):  # the instances that the program may use
@@ -440,9 +457,9 @@ class UdpRouter:
         return self._leave_or_refuse(program, packet, decision, now)
 
     def _leave_or_refuse(
-        self, program: RelayProgram, packet: Packet, decision: GoOutside | Deny | Refuse, now: float
+        self, program: RelayProgram, packet: Packet, decision: GoOutside | Deny | Refuse, now: float, to: bytes = b""
     ) -> Hop | None:
-        """Carry out a decision that reaches no instance: go outside, deny, or refuse."""
+        """Carry out a decision that reaches no instance: go outside (`to` another address), deny, or refuse."""
         if isinstance(decision, Deny | Refuse):
             self._recorder.rejected(program, packet, decision)
             if isinstance(decision, Deny):
@@ -452,7 +469,7 @@ class UdpRouter:
         if isinstance(decision, ByGateway):
             hop: Hop | None = self._begin_by_gateway(program, packet.four_tuple, decision, now)
         else:
-            hop = self._begin_direct(program, packet, now)
+            hop = self._begin_direct(program, packet, now, to)
         if hop is not None:
             hop.flow.parties = FlowParties(program, outsider(packets.table_form(packet.destination)), packet.port)
             self._recorder.went_outside(program, packet, decision)
@@ -469,14 +486,14 @@ class UdpRouter:
                     return self._flows.find(server.id, sent.key(), now)
         return None
 
-    def _begin_direct(self, program: RelayProgram, packet: Packet, now: float) -> Hop | None:
+    def _begin_direct(self, program: RelayProgram, packet: Packet, now: float, to: bytes) -> Hop | None:
         """Start an outside conversation from this host. A container sends from its own bound port, if it has one."""
         if program.sandbox_id:
             self._bound_ports.catch_up(program)
-            if (hop := self._engine_ports.begin(program, packet.four_tuple, now)) is not None:
+            if not to and (hop := self._engine_ports.begin(program, packet.four_tuple, now)) is not None:
                 self._stats.add("egress")
                 return hop
-        return self._egress.begin(program, packet, now)
+        return self._egress.begin(program, packet, now, to)
 
     def _begin_by_gateway(self, program: RelayProgram, sent: FourTuple, decision: ByGateway, now: float) -> Hop:
         identity, destination = program.identity, packets.table_form(sent.destination)

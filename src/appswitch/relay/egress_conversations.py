@@ -43,8 +43,11 @@ class EgressConversations:
         self._flows, self._stats, self._is_open = flows, stats, is_open
         self._egress_sockets = EgressSockets(loop, kept, self._on_receive, self._has_socket, self._drop_flows)
 
-    def begin(self, program: RelayProgram, packet: Packet, now: float) -> Hop | None:
-        """Start a conversation. On failure, send the program an ICMP error and return None."""
+    def begin(self, program: RelayProgram, packet: Packet, now: float, to: bytes = b"") -> Hop | None:
+        """Start a conversation, with the address `to` in place of the packet's if that is given.
+
+        On failure, send the program an ICMP error and return None.
+        """
         sent = packet.four_tuple
         flow = self._flows.create(program.id, now)  # first, because an eviction may close a socket
         host_port = self._flows.preferred_port(program.id, sent.key(), 0)
@@ -57,7 +60,7 @@ class EgressConversations:
             if error.errno in (errno.EMFILE, errno.ENFILE):
                 log.error("out of file descriptors (%s): datagrams do not leave until some are closed", error.strerror)
             return None
-        host = packets.text(sent.destination)
+        host = packets.text(to or sent.destination)
         peer = OutsidePeer(egress_socket, (host, sent.port))
         hop = self._flows.add_hop(flow, program.id, sent.key(), peer, sent.reversed())
         egress_socket.peers[host][sent.port] = hop

@@ -92,7 +92,7 @@ class EgressSockets:
             sock = socket.socket(fileno=inherited[0])
             sock.setblocking(False)
         else:  # peers see a container's own port, unless the engine's namespace uses it
-            sock = self._open_socket(program, len(source) == 4, host_port or (port if program.sandbox_id else 0))
+            sock = self._open_socket(program, len(source) == 4, port, host_port or (port if program.sandbox_id else 0))
         egress = EgressSocket(sock, program, source, port, time.monotonic(), sock.getsockname()[1], key)
         if inherited:
             egress.tos = -1  # unknown
@@ -102,11 +102,11 @@ class EgressSockets:
         self._loop.watch(sock.fileno(), select.EPOLLIN, lambda events: self._on_events(egress, events))
         return egress
 
-    def _open_socket(self, program: RelayProgram, v4: bool, port: int) -> socket.socket:
-        """Return a new socket at this port, or else at any. Raises OSError."""
+    def _open_socket(self, program: RelayProgram, v4: bool, own_port: int, port: int) -> socket.socket:
+        """Return a new socket for the program's `own_port`, at `port` or else at any. Raises OSError."""
         assert program.identity is not None
-        with program.outer_network():
-            sock = _new_socket(v4, program.identity.uid)
+        uid = None if program.sandbox_id else program.identity.uid
+        sock = program.open_outside(partial(_new_socket, v4, uid), own_port)
         try:
             try:
                 self._kept.bind(sock, port, program.sandbox_id)
@@ -201,11 +201,11 @@ class EgressSockets:
             self._on_expire(egress)
 
 
-def _new_socket(v4: bool, uid: int) -> socket.socket:
+def _new_socket(v4: bool, uid: int | None) -> socket.socket:
     family = socket.AF_INET if v4 else socket.AF_INET6
     sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
     try:
-        if uid != os.geteuid():
+        if uid is not None and uid != os.geteuid():
             os.fchown(sock.fileno(), uid, -1)
         if v4:
             sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)

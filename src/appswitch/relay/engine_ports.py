@@ -20,8 +20,10 @@ from typing import Any, NamedTuple
 
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import is_any, is_loopback, is_v4
+from appswitch.model.containers.detours import comes_by_detour
 from appswitch.model.policy.party import outsider
 from appswitch.model.routing.egress import Virtual
+from appswitch.model.routing.route import takes_range_as_outside
 from appswitch.model.service import UDP
 from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, UdpFlow
@@ -110,7 +112,11 @@ class EnginePorts:
         if program.container is None or program.engine_socket is None or program.identity is None:
             return
         tags = program.identity.tags
-        is_open = partial(program.container.is_port_open, protocol="udp", tags=tags)
+        container, own = program.container, self._table.sandboxes.of(program.container)
+
+        def is_open(port: int) -> bool:
+            return container.is_port_open(port, "udp", tags) or bool(own and own.open_to_members)
+
         wanted = bindings(served, is_open, ipv6=any(len(each) == 16 for each in program.engine_addresses))
         if len(wanted) > (limit := min(_MAX_SOCKETS, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)):
             log.warning("%s has too many UDP ports: only the lowest %d are open at its address", program.name, limit)
@@ -145,8 +151,7 @@ class EnginePorts:
             return sock
         address, port = binding
         family = socket.AF_INET if len(address) == 4 else socket.AF_INET6
-        with program.outer_network():
-            sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+        sock = program.open_outside(partial(socket.socket, family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK), port)
         try:
             if family == socket.AF_INET:
                 sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
@@ -228,11 +233,14 @@ class EnginePorts:
     def _is_forged(self, program: RelayProgram, client: bytes) -> bool:
         """Return whether an outside sender uses a program's address, or a loopback one.
 
-        An engine's network may overlap the virtual range, so its own addresses are accepted.
+        An engine's network may overlap the virtual range, so its own addresses are accepted. A container without keys
+        accepts all of the range that no name holds.
         """
         _, is_programs_address = self._table.lookup(client, 0, UDP)
-        if is_programs_address or is_loopback(client):
+        if is_programs_address or is_loopback(client) or self._table.reservations.at(client) is not None:
             return True
+        if takes_range_as_outside(program.container, client):
+            return False
         return client in self._virtual_range and not (
             any(each.is_on_link(client) for each in program.attachments) or self._table.sandboxes.at(client, None)
         )
@@ -240,7 +248,11 @@ class EnginePorts:
     def _admit(self, program: RelayProgram, peer: EnginePeer, port: int, key_tail: bytes, now: float) -> bool:
         """Start the conversation if policy allows it. Another container is checked by its identity."""
         client = table_form(_packed(peer.address[0]))
-        sandbox = self._table.sandboxes.at(client, self._table.sandboxes.of(program.container))
+        own, (identity, _, container) = self._table.sandboxes.of(program.container), program.caller
+        sandbox = self._table.sandboxes.at(client, own)
+        is_open = container is not None and container.is_port_open(port, "udp", identity.tags)
+        if not (is_open or is_loopback(client) or comes_by_detour(sandbox, own)):
+            return False
         party = outsider(client) if sandbox is None else sandbox.party(self._table.policy.access())
         row = program.service_row(port, table_form(peer.local_address))
         if not self._outcomes.admit(party, [row], per_datagram=True):

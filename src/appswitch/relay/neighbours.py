@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import time
 
-from appswitch.model.address import is_loopback, is_v4, pack
-from appswitch.model.containers import sandbox
+from appswitch.model.address import LOOPBACK4, is_loopback
+from appswitch.model.containers import detours
 from appswitch.model.routing.results import ByEngine, Deny, Direct
 from appswitch.model.routing.route import NO_GATEWAY
 from appswitch.relay.log_limiter import LogLimiter
@@ -45,11 +45,10 @@ class Neighbours:
 
     def _engine_address(self, program: RelayProgram, vip: bytes) -> bytes | None:
         """Return the IPv4 address of a container of this host with that virtual IP, on a network that both are on."""
-        identity, own_sandbox = program.caller.identity, self._table.sandboxes.of(program.container)
-        if own_sandbox is None:
+        own = self._table.sandboxes.of(program.container)
+        if own is None:
             return None
-        for other in self._table.sandboxes.under(vip):
-            for address in (pack(attachment.address) for attachment in other.attachments):
-                if not other.host and is_v4(address) and sandbox.direct_source(identity, own_sandbox, other, address):
-                    return address
-        return None
+        addresses = (
+            detours.engine_address(own, box, LOOPBACK4) for box in self._table.sandboxes.under(vip) if not box.host
+        )
+        return next(filter(None, addresses), None)

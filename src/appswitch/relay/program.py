@@ -13,23 +13,27 @@ import errno
 import os
 import socket
 import sys
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import TypeVar
 
 from appswitch.channel import messages
 from appswitch.launch.namespace_setup import DEVICE
-from appswitch.linux import device, ethernet, other_namespace
+from appswitch.linux import credentials, device, ethernet, other_namespace
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
 from appswitch.model.containers.container import Attachment
-from appswitch.model.containers.engine_tags import isolation_reason
+from appswitch.model.containers.engine_tags import has_rules, isolation_reason
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay import batches, packets
 from appswitch.relay.conntrack import Hop
+from appswitch.relay.container_users import ContainerUsers
 from appswitch.relay.packets import FourTuple, Packet, Reason, Reassembler, packed, table_form
+
+_T = TypeVar("_T")
 
 
 class RelayProgram:
@@ -92,6 +96,8 @@ class RelayProgram:
         self.namespace: bytes | int = self.id
         if self.container is not None and message.diag is not None:
             self.namespace = sockets[message.diag].getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
+        #: Set while firewall rules in its sandbox may match the creator of a socket.
+        self.users: ContainerUsers | None = None
         #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
         self.mac, self.further_macs = b"", dict[bytes, bytes]()
         self.set_attachments(() if self.container is None else self.container.attachments)
@@ -133,6 +139,12 @@ class RelayProgram:
     def outer_network(self) -> AbstractContextManager[None]:
         """Enter the network from which it reaches the outside: its engine's, or the host's. Raises OSError."""
         return nullcontext() if self.engine_socket is None else other_namespace.of_socket(self.engine_socket.fileno())
+
+    def open_outside(self, create: Callable[[], _T], port: int = 0) -> _T:
+        """Call `create` in `outer_network`, and if firewall rules may check that, as the user of its UDP `port`."""
+        user = None if self.users is None else self.users.at(port)
+        with self.outer_network():
+            return create() if user is None else credentials.call_as(user, create)
 
     def own_network(self) -> AbstractContextManager[None]:
         """Enter a container's own network namespace. Raises OSError."""
@@ -224,6 +236,8 @@ class RelayProgram:
         ours, theirs = self.container, other.container
         if self.sandbox_id == other.sandbox_id:
             return True
+        if has_rules(self.identity.tags, other.identity.tags):
+            return False
         if address != self.identity.vip:  # engine addresses and a `private` loopback stay within one sandbox
             private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
             return not private and packed(address) not in self.engine_addresses

@@ -126,8 +126,7 @@ class Resolvers:
         return forwarder
 
     def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
-        with program.outer_network():
-            return open_socket(self._loop, send, on_answer)
+        return program.open_outside(partial(open_socket, self._loop, send, on_answer))
 
     def forget(self, program_id: int) -> None:
         self._container_forwarders.pop(program_id, None)

@@ -9,12 +9,14 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass, field, replace
 
-from appswitch.model.containers import sandbox
+from appswitch.model.containers import detours, sandbox
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.routing.route import Lookup
 from appswitch.model.service import UDP
 from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop
+from appswitch.relay.container_users import ContainerUsers
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.packets import Packet
@@ -40,7 +42,8 @@ class SandboxConversations:
     _routes: Routes
     _outcomes: Outcomes
     _recorder: ConversationRecorder
-    _leave_or_refuse: Callable[[RelayProgram, Packet, GoOutside | Deny | Refuse, float], Hop | None]
+    _leave_or_refuse: Callable[[RelayProgram, Packet, GoOutside | Deny | Refuse, float, bytes], Hop | None]
+    _reopen_ports: Callable[[RelayProgram], None]  # replaces a program's sockets in its sandbox
     _members: dict[int, list[RelayProgram]] = field(default_factory=dict)  # the programs in each sandbox
 
     def attach(self, program: RelayProgram) -> None:
@@ -61,12 +64,32 @@ class SandboxConversations:
     def _update(self, sandbox_id: int) -> None:
         """If the sandbox's networks have changed, drop its conversations at engine addresses to reroute them."""
         record = self._table.sandboxes.get(sandbox_id)
+        is_filtered = record is not None and record.detour in detours.FILTERED
         for program in self._members[sandbox_id]:
+            if program.diag is not None and is_filtered != (program.users is not None):
+                program.users = ContainerUsers(program.diag) if is_filtered else None
+                for flow in self._flows.flows_of(program.id):  # their sockets in the sandbox have the wrong owner
+                    self._flows.drop(flow)
+                self._reopen_ports(program)
             if record is not None and record.attachments != program.attachments:
                 program.set_attachments(record.attachments)
                 for flow in self._flows.flows_of(program.id):
                     if flow.at_engine_address:
                         self._flows.drop(flow)
+
+    def begin_detour(
+        self, program: RelayProgram, packet: Packet, to: Sandbox, address: bytes, now: float
+    ) -> Hop | None:
+        """Start a conversation with a virtual IP, for which the sandbox `to` stands in with its engine's `address`."""
+        caller = program.caller
+        lookup = self._routes.lookup(caller, address, packet.port, UDP, known=False)
+        decision = self._routes.decide(caller, lookup)
+        assert not isinstance(decision, Reach)  # it was given no receivers
+        self._outcomes.audit_decision(decision, program.id, (address, packet.port))
+        hop = self._leave_or_refuse(program, packet, decision, now, packets.packed(address))
+        if hop is not None and isinstance(decision, GoOutside):
+            hop.flow.parties, hop.flow.at_engine_address = FlowParties(program, to, packet.port), True
+        return hop
 
     def begin(self, program: RelayProgram, packet: Packet, lookup: Lookup, now: float) -> Hop | None:
         """Start a conversation with the sandbox `lookup.target`. On failure, notify the program and return None."""
@@ -101,7 +124,7 @@ class SandboxConversations:
                 hop = self._local.begin_at_own_address(program, sent, server, bound_port, route, now)
             self._recorder.reached(program, decision, row)
         else:
-            hop = self._leave_or_refuse(program, packet, decision, now)
+            hop = self._leave_or_refuse(program, packet, decision, now, b"")
             if hop is None or not isinstance(decision, GoOutside):
                 return hop
             hop.flow.parties = FlowParties(program, target, sent.port)

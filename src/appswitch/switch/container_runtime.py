@@ -26,6 +26,7 @@ from appswitch.container import (
     engine_networks,
     engines,
     files,
+    firewall,
     init,
     install,
     native,
@@ -49,6 +50,7 @@ from appswitch.launch.namespace_setup import NamespacePlan, SetupError
 from appswitch.linux import control_groups
 from appswitch.model import draining
 from appswitch.model.address import pack, unpack
+from appswitch.model.containers import detours, sandbox_changes
 from appswitch.model.containers.container import POD, Container
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
@@ -197,8 +199,11 @@ class _RuntimeCall:
     def _mode(self, container_options: ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
-        in_pod = facts.owner.startswith(POD)
-        firewalled = bool(path) and not on_host and network.has_firewall(path or "", by_rules=in_pod)
+        firewalled = False
+        if path and not on_host:  # a service mesh's rules need its sidecar and the pod's containers in one namespace
+            firewalled = network.is_marked_firewalled(path) or (
+                facts.owner.startswith(POD) and firewall.has_rules_at(path)
+            )
         return native.decide(container_options, config, on_host=on_host, firewalled=firewalled)
 
     def _is_host_namespace(self, namespace: str) -> bool:
@@ -235,6 +240,8 @@ class _RuntimeCall:
         described = described._replace(sandbox=sandbox, attachments=attachments, pod_uid=notes.facts.pod_uid)
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
+        container = sandbox_changes.with_detour(container, (), detours.NET_ADMIN if notes.mode.firewalled else "")
+        container = sandbox_changes.with_detour(container, (), detours.CHOSEN if notes.options.by_engine else "")
         if not leads_outside:
             request["options"].setdefault("egress", "deny")
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
@@ -302,7 +309,8 @@ class _RuntimeCall:
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
             request, [engine] = _request_like(programs[0]), programs[0].fds["engine"]
-            container = container._replace(is_exec=True)
+            cause = detours.NET_ADMIN if native.may_set_rules(process) else ""
+            container = sandbox_changes.with_detour(container._replace(is_exec=True), (), cause)
             registration = self._attach(to_init, config | {"process": process}, request, container, engine, programs[0])
             self._warn(registration["pid"], native.exec_warning(config["process"], process))
             with suppress(OSError):  # it runs all the same, and lists no connections

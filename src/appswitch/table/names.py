@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 from typing import NamedTuple
 
 from appswitch.model.address import pack, unpack
-from appswitch.model.containers import engine_tags
+from appswitch.model.containers import detours, engine_tags
 from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity, Tags, vip_behind
@@ -71,7 +71,7 @@ def matches(table: Table, name: str, client: Identity, container: Container | No
         # In Kubernetes a container's name is not an address, so it must not stand in for a missing Service.
         if not (sandbox.pod and container is not None and container.in_pod and container.plain)
         and not _is_other_project(container, sandbox)
-        and _may_reach(table, client, sandbox)
+        and _may_reach(table, client, container, sandbox)
         and _may_answer_to(table, name, [(sandbox.host, 0)])  # root runs the containers
     }
     return sorted(by_vip.values())
@@ -152,7 +152,8 @@ def _is_hidden(table: Table, client: Identity, container: Container, vip: bytes)
     is_scoped = bool(container.access)
     if is_scoped and holders and all(_is_other_project(container, sandbox) for sandbox in holders):
         return True
-    return _is_separated(table, client, vip)
+    own = table.sandboxes.of(container)
+    return _is_separated(table, client, vip) and not any(detours.connects(own, sandbox) for sandbox in holders)
 
 
 def _is_other_project(container: Container | None, target: Sandbox) -> bool:
@@ -176,15 +177,16 @@ def _is_separated(table: Table, client: Identity, vip: bytes) -> bool:
     )
 
 
-def _may_reach(table: Table, client: Identity, target: Sandbox) -> bool:
+def _may_reach(table: Table, client: Identity, container: Container | None, target: Sandbox) -> bool:
     """Return whether the networks allow the connection, and either the groups or the policy for some port do."""
     if target.vip == client.vip:
         return True
-    if engine_tags.isolation_reason(client.tags, target.tags) is not None:
+    routed = detours.connects(table.sandboxes.of(container), target)
+    if not routed and engine_tags.isolation_reason(client.tags, target.tags) is not None:
         return False
     if check(client.tags, target.tags).allowed:
         return True
     access = table.policy.access()
     client_party, server_party = access.party(client), target.party(access)
     ports = {(0, TCP), *((row.port, row.proto) for row in table.under(target.vip))}
-    return any(access.verdict(client_party, server_party, *port).allowed for port in ports)
+    return any(access.verdict(client_party, server_party, *port, routed=routed).allowed for port in ports)

@@ -16,15 +16,20 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 
 from appswitch.linux.routes import is_routed
+from appswitch.model.address import is_loopback
+from appswitch.model.containers import detours
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import vip_behind
+from appswitch.model.policy.groups import groups
 from appswitch.model.policy.verdict import Access
-from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.cluster_ip import Translate
+from appswitch.model.routing import balance, cluster_ip
+from appswitch.model.routing.cluster_ip import ClusterIp, Translate
 from appswitch.model.routing.egress import Virtual
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Decision
+from appswitch.model.routing.results import Decision, DirectFirst, Reach
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, Service
+from appswitch.model.states import OPEN
 from appswitch.table.store import Table
 
 
@@ -54,7 +59,7 @@ class Routes:
         access: Access | None = None,
         is_live: Callable[[Service], bool] | None = None,
     ) -> tuple[Decision | Translate, Dependencies]:
-        """Decide where a TCP connect goes. For a ClusterIP, return a `Translate`: the caller must pick an endpoint.
+        """Decide where a TCP connect goes. For a ClusterIP or a detour, return a `Translate` with the endpoints.
 
         `access` is a policy to apply instead of the current one. If `is_live` is given, only listeners that pass count.
         """
@@ -65,7 +70,11 @@ class Routes:
             listeners = table.sandboxes.visible(client, caller.container, listeners, visible_address)
         destination = self.lookup(caller, address, port, TCP, list(filter(is_live, listeners)), known=is_in_use)
         if destination.is_vip or destination.reserved_for:
-            return self.decide(caller, destination, access), Dependencies((vip,))
+            decision = self.decide(caller, destination, access)
+            if found := self.detour(caller, destination):
+                service = ClusterIp(found[0][0].name, tuple((endpoint, port) for _, endpoint in found))
+                return Translate(service, decision, is_vip=True), Dependencies((vip,))
+            return self._with_fallback(caller, decision), Dependencies((vip,))
 
         depends_on = [vip]
         if caller.container is not None:
@@ -75,13 +84,49 @@ class Routes:
             listeners, _ = table.lookup(sandbox.vip, port, client=client)
             listeners = [listener for listener in filter(is_live, listeners) if table.sandboxes.owns(sandbox, listener)]
             destination = destination._replace(rows=listeners)
-        decision = self.decide(caller, destination, access)
+        decision = self._with_fallback(caller, self.decide(caller, destination, access))
         # Changes of gateways are not recorded under any address.
         dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual)
-        may_be_cluster_ip = sandbox is None and cluster_ip.applies_to(destination.caller_sandbox)
-        if may_be_cluster_ip and (service := table.cluster_ips.get(address, port)):
-            return Translate(service, decision), dependencies
+        own = destination.caller_sandbox
+        if sandbox is None and own is not None and own.pod and (entry := table.cluster_ips.get(address, port)):
+            is_judged = (access or table.policy.access()).policy is not None or bool(groups(client.tags))
+            return Translate(
+                entry, decision, cluster_ip.is_left_to_proxy(own, entry, is_judged=is_judged)
+            ), dependencies
         return decision, dependencies
+
+    def detour(self, caller: Caller, to: Lookup) -> list[tuple[Sandbox, bytes]]:
+        """Return the sandboxes and their addresses that stand in for a virtual IP, if it is reached by a detour."""
+        vip, _ = vip_and_destination(caller.identity, to.address)
+        if not to.is_vip or vip == caller.identity.vip or not (boxes := self._table.sandboxes.under(vip)):
+            return []
+        own, owns = self._table.sandboxes.of(caller.container), self._table.sandboxes.owns
+        if not any(detours.applies(own, box) for box in boxes):
+            return []
+        rows = balance.usable([row for row in to.rows if row.state in OPEN and not row.own_only])
+        found = detours.targets(own, [box for box in boxes if any(owns(box, row) for row in rows)], to.address)
+        has_others = not all(any(owns(box, row) for box, _ in found) for row in rows)
+        # Instances that only a direct connection reaches would lose a client that may connect directly.
+        return [] if has_others and not (own and own.detour) else found
+
+    def _with_fallback(self, caller: Caller, decision: Decision) -> Decision:
+        """Add the pod network as a fallback to a pod's connection to another node, except in a secure cluster."""
+        sandboxes = self._table.sandboxes
+        if not (isinstance(decision, Reach) and caller.container is not None and caller.container.in_pod):
+            return decision
+        if not any(row.remote for row in decision.instances) or self._table.trust.authority():
+            return decision
+        own, addresses = sandboxes.of(caller.container), []
+        if own is None or decision.source == decision.destination or is_loopback(decision.destination):
+            return decision
+        boxes = [box for vip in {row.vip for row in decision.instances} for box in sandboxes.under(vip)]
+        for row in decision.instances:
+            box = next((box for box in boxes if sandboxes.owns(box, row)), None)
+            if box is None or (address := detours.engine_address(own, box, decision.destination)) is None:
+                return decision
+            addresses.append(address)
+        fields = decision.instances, decision.destination, decision.source, decision.client, decision.verdicts
+        return DirectFirst(*fields, addresses)
 
     def lookup(
         self, caller: Caller, address: bytes, port: int, protocol: int, rows: Sequence[Service] = (), *, known: bool

@@ -89,7 +89,11 @@ class SandboxTable:
                 or (sees_other_boxes and engine_tags.isolation_reason(client.tags, row.tags) is None)
             ]
         private = [] if by_vip else [box for box in self.under(client.vip) if box.private]
-        return [row for row in rows if not any(self.owns(box, row) for box in private)]
+        rows = [row for row in rows if not any(self.owns(box, row) for box in private)]
+        own = self.of(container)
+        return [
+            row for row in rows if (own and self.owns(own, row)) or not engine_tags.has_rules(client.tags, row.tags)
+        ]
 
     def reindex(self) -> None:
         """Index the records that a released version has stored without knowing their kind."""
@@ -125,7 +129,7 @@ class SandboxTable:
                     txn.put(prefix + suffix, pack([host, after]), db=self.database, overwrite=overwrite)
                 else:
                     txn.delete(prefix + suffix, db=self.database)
-        if not host and old and new and old.attachments != new.attachments:
+        if not host and old and new and (old.attachments, old.detour) != (new.attachments, new.detour):
             self._storage.generations.all_changed(txn)  # invalidates the decisions for its programs as clients
 
 

@@ -6,14 +6,14 @@ C extension (native/) reads both caches.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from typing import Final, NamedTuple
 
 from appswitch.model.address import is_loopback
 from appswitch.model.health import COMMAND
 from appswitch.model.routing import balance
 from appswitch.model.routing.cluster_ip import Translate
-from appswitch.model.routing.results import Decision, Reach
+from appswitch.model.routing.results import Decision, DirectFirst, Reach
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import Service
 from appswitch.peer.balancer import Balancer, OpenConnections
@@ -60,6 +60,14 @@ class Decisions:
             self._known.clear()
         self._known[key] = version, decision, dependencies
         return decision
+
+    def drop_fallback(self, program: TrappedProgram, port: int, decision: DirectFirst) -> Callable[[], object]:
+        """Make a cached decision a plain `Reach`, which the C extension executes. Returns a function that undoes it."""
+        key = program.number, decision.destination, port
+        if (cached := self._known.get(key)) is not None and cached[1] is decision:
+            plain = Reach(decision.instances, decision.destination, decision.source, decision.client, decision.verdicts)
+            self._known[key] = cached[0], plain, cached[2]
+        return lambda: self._known.pop(key, None)
 
     def forget(self) -> None:
         """Empty the cache, because a program's tags have changed."""

@@ -11,8 +11,11 @@ from contextlib import AbstractContextManager, suppress
 
 from appswitch.linux import other_namespace, ports, sock_diag
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
+from appswitch.model.containers import detours
 from appswitch.model.containers.container import Container
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.exposure import PublishedSocket
+from appswitch.table.store import Table
 
 #: The engines' namespaces by SO_NETNS_COOKIE, with an entry for each program. Their sockets count as the host's.
 by_cookie: dict[bytes, list[EngineNetwork]] = {}
@@ -32,6 +35,17 @@ class EngineNetwork:
             os.close(fd)
         self._cookie = self.diag.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
         by_cookie.setdefault(self._cookie, []).append(self)
+        self._sandbox: tuple[int, Sandbox | None] = -1, None
+
+    def sandbox(self, table: Table) -> Sandbox | None:
+        """Return the namespace's record, which is cached for one version of the table."""
+        if self._sandbox[0] != (version := table.version()):
+            self._sandbox = version, table.sandboxes.of(self.container)
+        return self._sandbox[1]
+
+    def is_filtered(self, table: Table) -> bool:
+        """Return whether the namespace may have firewall rules, which can match the creator of a socket."""
+        return (sandbox := self.sandbox(table)) is not None and sandbox.detour in detours.FILTERED
 
     def entered(self) -> AbstractContextManager[None]:
         return other_namespace.of_socket(self.diag.fileno())

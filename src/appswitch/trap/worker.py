@@ -31,6 +31,7 @@ from appswitch.peer.egress_gateways import EgressGateways
 from appswitch.peer.header_reader import Callback
 from appswitch.peer.hosts import Hosts
 from appswitch.peer.tcp import state_of
+from appswitch.table.blocked_hosts import BlockedHosts
 from appswitch.table.counters import Counters
 from appswitch.table.ends import End, Ends
 from appswitch.table.outcomes import Outcomes
@@ -168,6 +169,7 @@ class Worker:
         routes = Routes(self.table, settings.virtual_range, self.egress_gateways.all)
         self.decisions: Final = Decisions(self.table, routes)
         self.decide = self.decisions.decide  # returns where a program's connect() goes
+        self.blocked_hosts = BlockedHosts(self.table)  # the nodes that only the pod network reaches
         self.machine_ports = MachinePorts(self.table)
         connections = OpenConnections(
             self.diag, self.accepted.all_cookies, lambda: [settings.ends, *self.settings.others_ends]
@@ -193,14 +195,16 @@ class Worker:
         self.decisions.forget()
         for row in self.table.services(program.number, TCP):
             listener = self.listeners.get(row.cookie)
-            if listener is not None and listener.row.state != DOWN and row.tags != tags:
+            if listener is None or listener.row.state == DOWN:
+                continue
+            if row.tags != tags:
                 listener.row = replace(listener.row, tags=tags)
                 try:
                     self.table.put_service(listener.row)
                 except OSError as error:
                     self.table_failed(error)
-                if program.engine is not None:  # new tags may close a container's ports on its engine's network
-                    self.listeners.changed(listener.row)
+            if program.engine is not None:  # new tags, or a detour, may open or close its ports on its engine's network
+                self.listeners.changed(listener.row)
 
     def handle(self, handler: Handler, program: TrappedProgram, call: Call) -> None:
         """Run a handler. The call gets an answer even if the handler raises."""

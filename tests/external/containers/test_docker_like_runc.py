@@ -36,7 +36,7 @@ def test_a_privileged_exec_is_warned(docker: Machine) -> None:
     (docker.folder / "process.json").write_text(json.dumps(process))
     runtime = "runtime/appswitch-runc --root /run/docker/runtime-runc/moby"
     said = docker.sh(f"{runtime} exec --process process.json $(docker inspect -f {{{{.Id}}}} web)")
-    assert said.startswith("appswitch: warning: firewall rules")
+    assert said.startswith("appswitch: warning: this exec may set firewall rules")
 
 
 def test_it_serves_after_its_stop_signal(docker: Machine) -> None:

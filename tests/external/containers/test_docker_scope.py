@@ -313,7 +313,7 @@ def test_a_firewall_holds_for_every_container_that_shares_it(docker: Machine) ->
         f"{RUN} --rm --network container:walled --cap-add NET_ADMIN {BOX} iptables-nft -A OUTPUT -p tcp -j REJECT"
     )
     assert ask(docker, "walled", "app") == ["ECONNREFUSED"]
-    assert ask(docker, "walled", docker.wait_service("app.shop", 3)[0]["vip"]) == ["EACCES"]
+    assert ask(docker, "walled", docker.wait_service("app.shop", 3)[0]["vip"]) == ["ECONNREFUSED"]
     assert "runs natively" in docker.sh(f"{RUN} --rm --network container:walled {BOX} true")
 
 

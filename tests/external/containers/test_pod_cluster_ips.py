@@ -50,9 +50,11 @@ class Node:
     def ask(self, times: int = 40, address: str = SERVICE, port: int = 80) -> set[str]:
         return set(self.kubelet.exec(self._client, endpoint(f"ask {address} {port} {times}")).splitlines())
 
-    def report(self, *names: str, selected: str = "", **more: Any) -> None:
+    def report(self, *names: str, selected: str = "", limited: str = "", **more: Any) -> None:
         services = {f"{SERVICE} 80": ("web.default.svc", [f"{ADDRESS[name]} 8080" for name in names]), **more}
         pods = {f"default/{name}": ([f"k8s.label.app={name}"], name == selected, name) for name in PODS}
+        if limited:
+            pods[f"default/{limited}"] += ("bandwidth",)
         self._report = {"services": services, "pods": pods}
         self.renew()
 
@@ -119,9 +121,22 @@ def test_endpoints_on_the_pod_network_get_their_share(node: Node) -> None:
     node.report("a", "b", "plain", selected="b")
     assert node.ask(80) == answers("a", "b", "plain")
     assert node.transports(80) == {("a.default.pod", "direct"), ("b.default.pod", "routed"), (None, "routed")}
-    node.report("a", selected="client")
-    assert node.ask(2) == answers("a")
-    assert node.transports(2) == {("a.default.pod", "routed")}
+
+
+def test_a_pod_on_the_pod_network_or_among_the_endpoints_sends_to_the_cluster_ip(node: Node) -> None:
+    for names, how in ((["a"], {"selected": "client"}), (["a"], {"limited": "client"}), (["a", "client"], {})):
+        node.report(*names, **how)
+        assert node.ask(2) == BY_KUBE_PROXY
+        assert node.transports(2) == {("web.default.svc", "routed")}
+    node.report("secret", limited="client")
+    assert node.ask(2) == {"EACCES"}
+    assert "engine: it has a bandwidth annotation" in node.machine.sh("appswitch inspect client.default.pod")
+    node.report(limited="a", selected="b")
+    for name in ("a", "b"):  # their names lead over the pod network, too
+        assert [line.split()[:2] for line in node.ask(2, f"{name}.default.pod", 8080)] == [
+            [name, f"{ADDRESS[name]}:8080"]
+        ]
+        assert node.transports(2) == {(f"{name}.default.pod", "routed")}
 
 
 def test_an_endpoint_that_refuses_or_is_denied_is_skipped(node: Node) -> None:
@@ -188,6 +203,7 @@ def test_a_new_agent_replaces_the_previous_agents_report(node: Node) -> None:
         {"services": {"10.96.0.1 80": ["web", ["127.0.0.1 80"]]}},
         {"pods": {"default/a": [["group=1"], False, "a"]}},
         {"pods": {"default/a": "text"}},
+        {"pods": {"default/a": [[], False, "a"]}, "detours": {"default/a": "chosen"}},
         {"lease": 3600},
     ],
 )

@@ -12,8 +12,6 @@ from appswitch.cluster.token import Token
 from appswitch.control import wire
 from appswitch.kubernetes import host, install, joining, pods, services, state
 from appswitch.kubernetes.state import GROUPS, PODS, POLICIES, READERS, SERVICES, SLICES, AgentState, Update
-from appswitch.model.containers.container import Attachment
-from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.identity import check_tags
 from appswitch.model.policy.groups import Verdict
@@ -96,7 +94,7 @@ def test_endpoints_are_tried_in_turn_and_denied_only_if_all_are() -> None:
     decisions = {1: Deny("rule", "web"), 2: closed, 3: ByEngine(*allowed, "web"), 4: Direct(*allowed)}
 
     def order(first: int, *ports: int) -> list[int]:
-        found = ClusterIp("web", tuple((b"", port) for port in ports))
+        found = Translate(ClusterIp("web", tuple((b"", port) for port in ports)), decisions[4])
         return [choice.port for choice in cluster_ip.choices(found, (b"", 80), first, lambda _, port: decisions[port])]
 
     assert (order(0, 1, 2, 3, 4), order(3, 1, 2, 3, 4)) == ([3, 4, 2], [4, 3, 2])
@@ -107,17 +105,10 @@ def test_a_cluster_ip_without_endpoints_refuses_and_none_is_translated_twice() -
     empty, direct = ClusterIp("web", ()), Direct(Party("client"), Verdict(True, ""))
 
     def choices(service):
-        return list(cluster_ip.choices(service, (b"ip", 80), 0, lambda *_: Translate(empty, direct)))
+        return list(cluster_ip.choices(Translate(service, direct), (b"ip", 80), 0, lambda *_: Translate(empty, direct)))
 
     assert choices(empty) == [(b"ip", 80, Refuse(NO_LISTENER, cluster_ip="web"))]
     assert choices(ClusterIp("front", ((b"other", 81),))) == [(b"other", 81, direct)]
-
-
-def test_only_pods_without_a_firewall_of_their_own_bypass_kube_proxy() -> None:
-    plain = Sandbox(1, "", bytes(16), (), (Attachment("10.0.0.1", 24),), pod=True)
-    meshed = plain._replace(attachments=(Attachment("10.0.0.1", 24, isolated=True),))
-    sandboxes = plain, meshed, plain._replace(pod=False), None
-    assert list(map(cluster_ip.applies_to, sandboxes)) == [True, False, False, False]
 
 
 def test_any_label_becomes_a_valid_tag() -> None:
@@ -174,9 +165,11 @@ def test_policies_of_other_kinds_keep_pods_on_the_pod_network(ignore: bool, sele
     known = AgentState("n1", ignore_other_policies=ignore)
     known.apply(Update(PODS, {"shop/web": pod({})}))
     assert known.report()["pods"]["shop/web"][1] is False
-    known.apply(Update(GROUPS, {"cilium.io": True}, True))
+    known.apply(Update(GROUPS, {"cilium.io": ()}, True))
     assert known.report()["pods"]["shop/web"][1] is selected
     assert bool(known.warnings()) != ignore
+    [message] = state.messages({}, known.report(), 1)
+    assert (len(message.pods["shop/web"]), message.detours) == (3, {} if ignore else {"shop/web": "other-policy"})
     known.apply(Update(POLICIES, {"shop/all": pods.NetworkPolicy("shop", {})}))
     assert known.report()["pods"]["shop/web"][1] is True
 

@@ -13,8 +13,9 @@ from appswitch.model.gateway import ALL_DRAINED
 from appswitch.model.identity import Identity
 from appswitch.model.policy.document.reader import read
 from appswitch.model.policy.verdict import Access
+from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.egress import Virtual
-from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Direct, Reach, Refuse, found_service
+from appswitch.model.routing.results import ByEngine, ByGateway, Deny, Direct, Reach, Refuse
 from appswitch.model.routing.route import EGRESS_DENIED, NO_GATEWAY, Caller, Lookup, route
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.model.states import DRAINING

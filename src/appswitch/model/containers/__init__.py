@@ -2,4 +2,5 @@
 
 `container.py` describes one container, and `sandbox.py` the network namespace that its engine made, with the routing to
 its addresses. `engine_tags.py` expresses the engine's network isolation as tags; `sandbox_changes.py` updates them.
+`detours.py` decides when traffic must cross the engine's network.
 """

@@ -87,6 +87,8 @@ class Container(NamedTuple):
     table_first: bool = False
     #: True if the switch's cgroup hook (`linux/socket_guard.py`) confines it instead of Landlock.
     guarded: bool = False
+    #: Why it takes its engine's network, as causes of `detours.py`. `selected` and `access` can give further ones.
+    detours: Sequence[str] = ()
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:

@@ -25,7 +25,7 @@ MEMBERS = "members"
 PUBLIC = "public"
 #: Ordinary programs can reach it. It can reach nothing else, because its networks have no route outside.
 INTERNAL = "internal"
-#: No connections at all, because rules unknown to the switch apply to it: a NetworkPolicy, or its own firewall.
+#: No direct connections, because rules unknown to the switch apply to it (`detours.STRICT`). Flat names have it too.
 ISOLATED = "isolated"
 
 _MAX_LABEL_LENGTH = 63
@@ -45,6 +45,11 @@ def values(tags: Tags, key: str) -> set[str]:
     return {value for tag_key, value in tags if tag_key == key}
 
 
+def has_rules(*sides: Tags) -> bool:
+    """Return whether rules of its engine's network apply to any side, so that it may have no direct connections."""
+    return any((ACCESS, ISOLATED) in tags for tags in sides)
+
+
 def isolation_reason(client: Tags, server: Tags) -> str | None:
     """Return why the engine's networks forbid a connection to a virtual IP, or None if they allow it."""
     client_access, server_access = values(client, ACCESS), values(server, ACCESS)
@@ -52,7 +57,7 @@ def isolation_reason(client: Tags, server: Tags) -> str | None:
         return None
     if ISOLATED in client_access | server_access:
         side = "client" if ISOLATED in client_access else "service"
-        return f"the {side} has a NetworkPolicy or a firewall of its own, so only its engine's address may be used"
+        return f"the {side} has a NetworkPolicy or a firewall of its own, and no network of its engine connects the two"
     if values(client, NETWORK) & values(server, NETWORK):
         return None
     if INTERNAL in client_access:

@@ -31,6 +31,8 @@ class Sandbox(NamedTuple):
     `id` is the cookie of its namespace. `name`, `vip` and `tags` are the identity of its first container. `programs`
     are its containers without their execs, and `aliases` their unscoped names. With `private`, it shares its loopback
     with no other. `plain` means that it has no `appswitch.*` label, and `owner` is its pod or Compose project.
+    `detour` is why it takes its engine's network (`detours.py`), or "". With `open_to_members`, it or a neighbour does,
+    so its closed ports must be reachable there for the containers that would otherwise connect directly.
     """
 
     id: int
@@ -44,6 +46,8 @@ class Sandbox(NamedTuple):
     plain: bool = False
     pod: bool = False
     owner: str = ""
+    detour: str = ""
+    open_to_members: bool = False
     host: str = ""
 
     def value(self) -> list[Any]:
@@ -54,14 +58,16 @@ class Sandbox(NamedTuple):
     def from_record(cls, host: str, value: Any) -> Sandbox | None:
         """Parse the record of any host. Return None if it is malformed."""
         try:
-            id_, name, vip, tags, attachments, programs, aliases, private, plain, pod, owner, *_ = value
+            id_, name, vip, tags, attachments, programs, aliases, private, plain, pod, owner, *newer = value
+            detour, open_to_members, *_ = newer or ("", False)
             pairs = tuple((str(key), str(text)) for key, text in tags)
             lists = tuple(map(_parse_attachment, attachments)), tuple(map(int, programs)), tuple(map(str, aliases))
         except (TypeError, ValueError, OverflowError):
             return None
         if not (isinstance(id_, int) and isinstance(name, str) and isinstance(vip, bytes) and len(vip) == 16):
             return None
-        return cls(id_, name, vip, pairs, *lists, bool(private), bool(plain), bool(pod), str(owner), host)
+        flags = bool(private), bool(plain), bool(pod)
+        return cls(id_, name, vip, pairs, *lists, *flags, str(owner), str(detour), bool(open_to_members), host)
 
     def attachment(self, address: bytes) -> Attachment | None:
         return next((attached for attached in self.attachments if pack(attached.address) == address), None)
@@ -82,11 +88,15 @@ class Sandbox(NamedTuple):
 
 
 class PodFacts(NamedTuple):
-    """The node agent's report on a pod. `selected` says whether a NetworkPolicy selects it, or is None if unknown."""
+    """The node agent's report on a pod. `selected` says whether a NetworkPolicy selects it, or is None if unknown.
+
+    `detour` is another cause for which it takes the pod network, or "".
+    """
 
     tags: Tags = ()
     selected: bool | None = None
     uid: str = ""
+    detour: str = ""
 
 
 def _parse_attachment(fields: Sequence[Any]) -> Attachment:

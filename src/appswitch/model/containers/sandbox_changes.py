@@ -5,10 +5,10 @@ An *attachment* is an address on one of the engine's networks. The ACCESS and NE
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from typing import NamedTuple
 
-from appswitch.model.containers import engine_tags
+from appswitch.model.containers import detours, engine_tags
 from appswitch.model.containers.container import Attachment, Container
 from appswitch.model.containers.engine_tags import ACCESS, INTERNAL, ISOLATED, LABEL, NETWORK, SERVICE_ACCOUNT
 from appswitch.model.containers.sandbox import PODS, PodFacts, network_tags
@@ -46,20 +46,41 @@ def update_pod(container: Container, current: Iterable[Attachment], pod: PodFact
     selected = None if pod is None else pod.selected
     network = PODS if selected is False and container.access != ISOLATED else ""
     networks = [Attachment(attached.address, attached.prefix, network, routed=True) for attached in current]
+    if pod is not None:
+        container = with_detour(container, detours.OF_PODS, pod.detour)
     return container._replace(attachments=networks, selected=container.selected if selected is None else selected)
+
+
+def with_detour(container: Container, replaced: Collection[str], cause: str) -> Container:
+    """Return the container with this cause of a detour, if it is not "", in place of the `replaced` ones."""
+    causes = {*(each for each in container.detours if each not in replaced), cause} - {""}
+    return container if causes == set(container.detours) else container._replace(detours=sorted(causes))
+
+
+def detour(containers: Iterable[Container]) -> str:
+    """Return the main cause for which the sandbox of these containers takes its engine's network, or ""."""
+    causes: set[str] = set()
+    for container in containers:
+        causes.update(container.detours)
+        if container.selected:
+            causes.add(detours.NETWORK_POLICY)
+        if container.access == ISOLATED:
+            causes.add(detours.NET_ADMIN)
+    return detours.main_cause(causes)
 
 
 def tags(before: Tags, container: Container, pod: PodFacts | None) -> Retagged:
     """Return `before` with new engine tags. Raises Refusal if they do not fit beside the user's tags."""
-    if not container.access:
-        network_state = []
-    elif container.selected or container.access == ISOLATED:
+    if container.access == ISOLATED or detour([container]) in detours.STRICT:
         network_state = [(ACCESS, ISOLATED)]
+    elif not container.access:
+        network_state = []
     else:
         networks = container.attachments
         is_internal = container.plain and not container.in_pod and all(attached.internal for attached in networks)
         network_state = [(ACCESS, INTERNAL if is_internal else container.access), *network_tags(networks)]
     retained = [(key, value) for key, value in before if not (container.access and key in (ACCESS, NETWORK))]
+    retained = [pair for pair in retained if pair != (ACCESS, ISOLATED)]
     if pod is None:
         return Retagged(_checked([*retained, *network_state]), [])
     retained = [(key, value) for key, value in retained if key != SERVICE_ACCOUNT and not key.startswith(LABEL)]

@@ -1,4 +1,7 @@
-"""Translates a Kubernetes Service's ClusterIP to one of its endpoints, in place of kube-proxy."""
+"""Translates a Kubernetes Service's ClusterIP to one of its endpoints, in place of kube-proxy.
+
+A virtual IP whose connections must cross the network of a container engine is translated in the same way.
+"""
 
 from __future__ import annotations
 
@@ -8,9 +11,9 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 from appswitch.model.address import is_v4, pack
-from appswitch.model.containers.sandbox import Sandbox
+from appswitch.model.containers.sandbox import PODS, Sandbox
 from appswitch.model.flow import NO_LISTENER
-from appswitch.model.routing.results import ByEngine, Decision, Deny, Refuse
+from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Reach, Refuse
 
 #: A larger Service is left to kube-proxy.
 MAX_ENDPOINTS = 2000
@@ -36,6 +39,10 @@ class Translate:
     service: ClusterIp
     #: The decision for the address itself. It applies if another Service has this one as an endpoint.
     untranslated: Decision
+    #: True if the endpoints only decide whether policy allows the connect, which then goes to the address itself.
+    by_proxy: bool = False
+    #: True if the destination is a virtual IP, and the endpoints are its instances' addresses on an engine's network.
+    is_vip: bool = False
 
 
 class Choice(NamedTuple):
@@ -44,27 +51,36 @@ class Choice(NamedTuple):
     decision: Decision
 
 
-def applies_to(client: Sandbox | None) -> bool:
-    """Return whether to translate for this client: a pod without firewall rules of its own, such as a mesh's."""
-    return client is not None and client.pod and not any(each.isolated for each in client.attachments)
+def is_left_to_proxy(client: Sandbox, service: ClusterIp, *, is_judged: bool) -> bool:
+    """Return whether a pod sends to the ClusterIP itself, for kube-proxy or the network plugin to translate.
+
+    It does while it stays on the pod network. It also does if it is an endpoint, because kube-proxy masquerades a
+    connection that leads back to it; but not if a policy or group `is_judged` by the client's address.
+    """
+    if any(each.isolated or each.network != PODS for each in client.attachments):
+        return True
+    own = {pack(each.address) for each in client.attachments}
+    return client.plain and not is_judged and any(address in own for address, _ in service.endpoints)
 
 
 def choices(
-    service: ClusterIp, at: Address, first: int, decide: Callable[[bytes, int], Decision | Translate]
+    translate: Translate, at: Address, first: int, decide: Callable[[bytes, int], Decision | Translate]
 ) -> Iterator[Choice]:
     """Yield the endpoints in the order in which to try them, starting at index `first`. `decide` is called lazily.
 
     Endpoints without a listener come last. A denied one is yielded only if policy denies them all. If there are no
     endpoints, the only choice is a refusal at the ClusterIP's own address, `at`.
     """
+    service = translate.service
+    if translate.by_proxy:
+        yield _by_proxy(translate, at, decide)
+        return
     if not service.endpoints:
         yield Choice(*at, Refuse(NO_LISTENER, cluster_ip=service.name))
     not_listening: list[Choice] = []
     denied, count = [], len(service.endpoints)
     for index in range(first, first + count):
-        address, port = service.endpoints[index % count]
-        decision = decide(address, port)
-        choice = Choice(address, port, decision.untranslated if isinstance(decision, Translate) else decision)
+        choice = _choice(service.endpoints[index % count], decide)
         if isinstance(choice.decision, Deny):
             denied.append(choice)
         elif isinstance(choice.decision, ByEngine) and choice.decision.no_listener:
@@ -72,6 +88,39 @@ def choices(
         else:
             yield choice
     yield from denied[:1] if len(denied) == count else not_listening
+
+
+def _choice(endpoint: Address, decide: Callable[[bytes, int], Decision | Translate]) -> Choice:
+    decision = decide(*endpoint)
+    return Choice(*endpoint, decision.untranslated if isinstance(decision, Translate) else decision)
+
+
+def _by_proxy(translate: Translate, at: Address, decide: Callable[[bytes, int], Decision | Translate]) -> Choice:
+    """Decide a connect that leaves with the ClusterIP as its destination, so that any endpoint may get it.
+
+    A pod of AppSwitch refuses a client that policy denies. Any other endpoint would not, so its denial holds for all.
+    """
+    allowed: ByEngine | None = None
+    denied = None
+    for endpoint in translate.service.endpoints:
+        match (choice := _choice(endpoint, decide)).decision:
+            case Deny(outside=True):
+                return choice
+            case Deny():
+                denied = choice
+            case ByGateway():
+                return Choice(*at, translate.untranslated)
+            case Reach(client=client, verdicts=[verdict, *_]) | ByEngine(client, verdict) | Direct(client, verdict):
+                if allowed is None or verdict.audit:
+                    allowed = ByEngine(client, verdict, translate.service.name)
+    return Choice(*at, allowed) if allowed else denied or Choice(*at, translate.untranslated)
+
+
+def found_service(decision: Decision | Translate) -> bool:
+    """Return whether the decision is about a service in the table, so that waiting for one to appear is pointless."""
+    if isinstance(decision, Translate):
+        return decision.is_vip
+    return isinstance(decision, Reach) or (isinstance(decision, Deny) and not decision.outside)
 
 
 def parse(key: str, value: object) -> tuple[Address, ClusterIp | None]:

@@ -32,6 +32,13 @@ class Audited(Reach):
 
 
 @dataclass(frozen=True, slots=True)
+class DirectFirst(Audited):
+    """A `Reach` between pods. If an instance's node cannot be reached, use the pod network and its `pod_addresses`."""
+
+    pod_addresses: Sequence[bytes]
+
+
+@dataclass(frozen=True, slots=True)
 class GoOutside:
     """Connect outside AppSwitch, to the address itself, over a real network. The subclass says which."""
 
@@ -86,8 +93,3 @@ class Refuse:
 
 
 Decision = Reach | Direct | ByGateway | ByEngine | Deny | Refuse
-
-
-def found_service(decision: object) -> bool:
-    """Return whether the decision is about a service in the table, so that waiting for one to appear is pointless."""
-    return isinstance(decision, Reach) or (isinstance(decision, Deny) and not decision.outside)

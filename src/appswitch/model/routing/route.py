@@ -9,8 +9,8 @@ import errno
 from collections.abc import Sequence
 from typing import NamedTuple
 
-from appswitch.model.address import is_multicast
-from appswitch.model.containers import sandbox
+from appswitch.model.address import is_link_local, is_multicast, is_v4
+from appswitch.model.containers import detours, sandbox
 from appswitch.model.containers.container import Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.flow import NO_OWNER
@@ -23,10 +23,11 @@ from appswitch.model.routing import balance
 from appswitch.model.routing.egress import OUTSIDE
 from appswitch.model.routing.resolve import resolve
 from appswitch.model.routing.results import ByEngine, ByGateway, Decision, Deny, Direct, Refuse
-from appswitch.model.service import UDP, Service
+from appswitch.model.service import TCP, UDP, Service
 
 EGRESS_DENIED = Deny("this program was started with --egress deny", OUTSIDE, outside=True)
 NO_GATEWAY = Deny(NO_EGRESS_GATEWAY, OUTSIDE, outside=True)
+_GATEWAY_BYPASSES_RULES = Deny("a gateway would bypass the rules of this container's network", OUTSIDE, outside=True)
 _NO_OWNER = Refuse(NO_OWNER, errno.EHOSTUNREACH)
 
 
@@ -65,6 +66,9 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
         return resolve(caller.identity, to.address, to.port, to.rows, access)
     if to.reserved_for:
         return Refuse(refusal_reason(to.reserved_for), errno.EHOSTUNREACH)
+    own = to.caller_sandbox
+    if own is not None and own.detour == detours.UNCOPIED_RULES and to.protocol == TCP and to.target != own:
+        return Deny(detours.EXPLANATIONS[own.detour], OUTSIDE if to.target is None else to.target.name)
     if to.target is not None:
         decision = sandbox.resolve(
             caller.identity, to.caller_sandbox, to.target, (to.address, to.port), to.protocol, to.rows, access
@@ -75,6 +79,14 @@ def route(caller: Caller, to: Lookup, access: Access) -> Decision:
     return _outside(caller, to, access)
 
 
+def takes_range_as_outside(container: Container | None, address: bytes) -> bool:
+    """Return whether a virtual address that no name holds is an outside one, as in the range of a cloud or a VPN.
+
+    That is so for a container without appswitch.* keys, which must reach what it reaches under runc.
+    """
+    return container is not None and container.plain and is_v4(address) and not is_link_local(address)
+
+
 def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     """Decide for an outside address. `kernel.routes` compiles the same checks, in the same order, for BPF."""
     by_engine = sandbox.is_left_to_engine(
@@ -82,7 +94,7 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     )
     if caller.egress == "deny" and not by_engine:
         return EGRESS_DENIED
-    if to.virtual and not by_engine:
+    if to.virtual and not (by_engine or takes_range_as_outside(caller.container, to.address)):
         return _NO_OWNER
     client = access.party(caller.identity)
     verdict = access.verdict(client, outsider(to.address), to.port, to.protocol)
@@ -94,6 +106,8 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
         return ByEngine(client, verdict)
     if caller.egress != "gateway":
         return Direct(client, verdict)
+    if to.caller_sandbox is not None and to.caller_sandbox.detour in detours.STRICT:
+        return _GATEWAY_BYPASSES_RULES
     if usable := balance.usable(to.gateways):
         return ByGateway(client, verdict, usable)
     return Refuse(ALL_DRAINED, errno.ENETUNREACH) if to.gateways else NO_GATEWAY

@@ -173,7 +173,11 @@ class _Sweep:
         if not end.server and self._table.cluster_ips.has(*end.peer):
             if end.kind != EGRESS:
                 return True, ""  # only the server's end knows the endpoint behind a ClusterIP, so its host decides
+            if real_peer == end.peer and self._table.cluster_ips.get(*end.peer):
+                return True, ""  # kube-proxy has chosen the endpoint
             end = replace(end, peer=real_peer or end.peer)
+        elif not end.server and end.kind == EGRESS and self._table.sandboxes.under(end.peer[0]):
+            end = replace(end, peer=real_peer or end.peer)  # a detour to a virtual IP
         port = (end.local if end.server else end.peer)[1]
         if port == _DNS_PORT and not end.server:  # the switch answers DNS itself
             return True, ""

@@ -1,5 +1,7 @@
 """Closes a container's TCP connections when its engine disconnects it from a network, as by `network disconnect`.
 
+Its direct connections are also closed when it gets firewall rules.
+
 Under plain runc these connections would stop working. Ours bypass the engine's network, so they are closed explicitly.
 A *sandbox* is the network namespace that the engine made for the container. An *end* is one side of a connection.
 """
@@ -36,7 +38,11 @@ def close_lost_connections(view: View, removed: Collection[bytes]) -> None:
                 cut_sockets.abort(sock, discard=False)
                 count += 1
     if count:
-        log.info("%s has left a network: %d connections were closed", view.entries[0].identity.label, count)
+        log.info(
+            "%s has left a network, or has new firewall rules: %d connections were closed",
+            view.entries[0].identity.label,
+            count,
+        )
 
 
 def _is_lost(table: Table, own: Identity, end: End, removed: Collection[bytes]) -> bool:

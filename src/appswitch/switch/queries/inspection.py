@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from appswitch.model import app_tags
 from appswitch.model.address import pack, unpack
+from appswitch.model.containers import detours
 from appswitch.model.identity import Refusal, check_name
 from appswitch.switch import short_names
 from appswitch.switch.queries.resolution import known_names, unknown_name_error
@@ -56,7 +57,12 @@ def select(
 
 
 def compose(
-    entries: list[ProgramEntry], programs: list[Row], services: list[Row], connections: list[Row], denials: list[Row]
+    table: Table,
+    entries: list[ProgramEntry],
+    programs: list[Row],
+    services: list[Row],
+    connections: list[Row],
+    denials: list[Row],
 ) -> Row:
     """Return the document for the selected programs and services, with their connections and denials."""
     rows, numbers = [*programs, *services], {entry.number for entry in entries}
@@ -71,11 +77,21 @@ def compose(
         "owners": sorted({row["uid"] for row in rows}),
         "tags": sorted({tag for row in rows for tag in row["tags"]}),
         "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
-        "programs": [row | {"options": _options_as_given(entry)} for row, entry in zip(programs, entries, strict=True)],
+        "programs": [
+            row | {"options": _options_as_given(entry)} | _path(table, entry)
+            for row, entry in zip(programs, entries, strict=True)
+        ],
         "services": services,
         "connections": [row for row in connections if row["program"] in numbers],
         "denials": [row for row in denials if row["program"] in numbers or row["service"] in labels][-_MAX_DENIALS:],
     }
+
+
+def _path(table: Table, entry: ProgramEntry) -> Row:
+    """Return which path a container takes, and why. Both are None for any other program."""
+    sandbox = table.sandboxes.of(entry.container)
+    path, reason = (None, None) if sandbox is None else detours.describe(sandbox)
+    return {"path": path, "path_reason": reason}
 
 
 def _options_as_given(entry: ProgramEntry) -> Row:

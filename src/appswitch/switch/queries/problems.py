@@ -12,6 +12,7 @@ from appswitch.model.service import Service
 from appswitch.switch import member_list, published_ports
 from appswitch.switch.policy import exchange, health, owners
 from appswitch.switch.queries.view import Row, View
+from appswitch.table import blocked_hosts
 from appswitch.table.store import Table
 
 _MAX_NAMES_LISTED = 3
@@ -37,6 +38,7 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
         *_summarize("hosts that do not answer", silent, "members"),
         *status["trust_problems"],
         *_tunnel_faults({name: members[name] for name in (*alive, *silent)}),
+        *_blocked_hosts(table),
         *_summarize("hosts with another policy", other_policy, "members"),
         *_summarize("services that are not up", not_up, "services"),
         *_summarize("programs that do not listen on their published ports", unused_ports, "ps"),
@@ -50,6 +52,14 @@ def problems(view: View, table: Table, rows: list[Service], status: Row) -> list
     if faults := status["counters"]["faults"]:
         messages.append(f"errors inside the switch: {faults}; see `appswitch logs --level error`")
     return messages
+
+
+def _blocked_hosts(table: Table) -> Iterator[str]:
+    if names := _list_names(blocked_hosts.recent(table, time.time())):
+        yield (
+            f"direct connections to {names} fail, so pods reach them over the pod network: open the ports of "
+            "`up --port-range` between the nodes"
+        )
 
 
 def _tunnel_faults(members: dict[str, Row]) -> Iterator[str]:

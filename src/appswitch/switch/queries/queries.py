@@ -158,7 +158,9 @@ def inspect(view: View, table: Table, request: Inspect) -> Row:
     selected_view = replace(view, entries=entries)
     # List the connections of all programs, because over TCP both ends are in the client's network namespace.
     ends = connections_with_peer_parts(view, table)
-    return inspection.compose(entries, programs(selected_view, live_services(table)), rows, ends, denials(view, table))
+    return inspection.compose(
+        table, entries, programs(selected_view, live_services(table)), rows, ends, denials(view, table)
+    )
 
 
 def members(view: View, table: Table) -> list[Row]:

@@ -184,8 +184,10 @@ def _resolve_port(
     if not isinstance(decision, cluster_ip.Translate):
         return result | _describe(view, decision, client, entry)
     service = decision.service
-    choice = next(cluster_ip.choices(service, (destination, port), first=0, decide=decide))
+    choice = next(cluster_ip.choices(decision, (destination, port), first=0, decide=decide))
     result |= _describe(view, choice.decision, client, entry)
+    if decision.by_proxy and (choice.address, choice.port) == (destination, port):
+        return result
     if not service.endpoints:
         return result | {"rule": f"{service.name} has no ready endpoint"}
     return result | {"rule": f"{service.name}, at its endpoint {show(choice.address, choice.port)}: {result['rule']}"}

@@ -15,7 +15,7 @@ from contextlib import closing
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ReportKubernetes
 from appswitch.linux.timers import Timer
-from appswitch.model.containers import engine_tags
+from appswitch.model.containers import detours, engine_tags
 from appswitch.model.containers.sandbox import PodFacts
 from appswitch.model.identity import Refusal, check_tags
 from appswitch.model.routing import cluster_ip
@@ -52,7 +52,7 @@ class NodeAgent:
             raise SwitchError("only root may report Kubernetes' state, and only to root's switch")
         try:
             services = dict(cluster_ip.parse(*item) for item in request.services.items())
-            pods = {key: _pod(*pod) if pod else None for key, pod in request.pods.items()}
+            pods = {key: _pod(*pod, request.detours.get(key, "")) if pod else None for key, pod in request.pods.items()}
         except (ValueError, Refusal) as error:
             raise SwitchError(f"the agent's report is invalid ({error}): use the switch's version of it") from None
         try:
@@ -110,9 +110,11 @@ class NodeAgent:
             self._lease.start(_RETRY_INTERVAL)
 
 
-def _pod(texts: Sequence[str], selected: bool | None, uid: str) -> PodFacts:
+def _pod(texts: Sequence[str], selected: bool | None, uid: str, detour: str) -> PodFacts:
     """Validate a pod's tags. `selected` says whether a NetworkPolicy selects the pod, if that is known."""
     tags = check_tags(texts)
     if not all(key == engine_tags.SERVICE_ACCOUNT or key.startswith(engine_tags.LABEL) for key, _ in tags):
         raise ValueError("a pod has a tag that is neither a label nor its service account")
-    return PodFacts(tags, selected, uid)
+    if detour and detour not in detours.OF_PODS:
+        raise ValueError(f"a pod cannot stay on the pod network for the cause {detour!r:.40}")
+    return PodFacts(tags, selected, uid, detour)

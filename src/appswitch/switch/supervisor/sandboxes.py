@@ -1,6 +1,7 @@
 """Keeps the service table's record of each *sandbox*, the network namespace that an engine made for a container or pod.
 
-When the engine connects or disconnects a network (an *attachment*), the record and the containers' tags follow. A
+When the engine connects or disconnects a network (an *attachment*), the record and the containers' tags follow. They
+also follow firewall rules, for which a sandbox takes a *detour* over its engine's network. A
 sandbox's ID is its namespace cookie, and `fds["engine"]` is a socket in it. A *plain* container has no appswitch.*
 label. With `engine_first`, a container uses the engine's DNS and sees the engine's address as its own. An *exec* is a
 program started inside a running container, and `entry.diags.queries` is a socket in a program's own namespace.
@@ -23,16 +24,18 @@ from appswitch.launch import engine_devices
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux import addresses, netlink, other_namespace, routes
 from appswitch.linux.ethernet import Interface
-from appswitch.model.address import pack
-from appswitch.model.containers import sandbox_changes
+from appswitch.model.address import pack, unpack
+from appswitch.model.containers import detours, sandbox_changes
 from appswitch.model.containers.container import POD, Attachment, Container
 from appswitch.model.containers.engine_tags import ISOLATED, misplaced_labels
 from appswitch.model.containers.sandbox import PodFacts, Sandbox
 from appswitch.model.identity import Refusal
+from appswitch.model.policy.groups import groups
 from appswitch.switch.policy import disconnect
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
 from appswitch.switch.supervisor.context import SupervisorContext
+from appswitch.switch.supervisor.firewall_watch import FirewallWatch
 from appswitch.switch.supervisor.tagging import Tagging
 from appswitch.table.store import Table
 
@@ -40,6 +43,7 @@ log = logging.getLogger("appswitch.supervisor")
 
 #: Seconds until a sandbox whose update has failed is tried again.
 _RETRY_DELAY = 1.0
+_BY_RULES = (detours.FIREWALL, detours.UNCOPIED_RULES)
 
 
 class SandboxTracker:
@@ -50,6 +54,9 @@ class SandboxTracker:
         #: For each sandbox, the netlink socket that reports changes of its addresses and routes.
         self._watches: dict[int, int] = {}
         self._pods: Mapping[str, PodFacts] = {}
+        self._firewalls = FirewallWatch(context.loop, context.run_dir.state, lambda id_: self._refresh([id_]))
+        #: The networks of each sandbox that takes a detour.
+        self._detoured: dict[int, frozenset[str]] = {}
 
     def complete(self, entry: ProgramEntry) -> list[str]:
         """Add the engine's tags to a new container, and return warnings. Raises Refusal if they are invalid."""
@@ -97,10 +104,12 @@ class SandboxTracker:
         self._refresh({entry.container.sandbox for entry in entries if entry.container})
 
     def isolate(self, id_: int) -> None:
-        """Isolate a sandbox that a container with a firewall joins, so that no plain container bypasses its rules."""
+        """Isolate a sandbox that a container with a firewall joins, so that none of its members bypasses the rules."""
         for entry in self._members(id_):
-            if entry.container is not None and entry.container.plain and entry.container.access:
-                entry.container = entry.container._replace(access=ISOLATED)
+            if entry.container is not None:
+                entry.container = sandbox_changes.with_detour(entry.container, (), detours.NET_ADMIN)
+                if entry.container.plain and entry.container.access:
+                    entry.container = entry.container._replace(access=ISOLATED)
                 self._save(entry)
         self._refresh([id_])
 
@@ -138,7 +147,9 @@ class SandboxTracker:
         if not (members := self._members(id_)):
             if id_ in self._watches:
                 self._context.loop.close_later([self._watches.pop(id_)])
+            self._firewalls.forget(id_)
             table.sandboxes.put(id_, None)
+            self._set_detoured(table, id_, frozenset())
             return
         [engine] = members[0].fds["engine"]
         if id_ not in self._watches:
@@ -147,12 +158,41 @@ class SandboxTracker:
             self._context.loop.watch(self._watches[id_], select.EPOLLIN, partial(self._on_addresses, id_))
         attachments, gateway = network.attachments(engine), network.gateway(engine)
         old_addresses = {each.address for entry in members if entry.container for each in entry.container.attachments}
+        namespaces = [entry.diags.queries for entry in members]
+        rules = self._firewalls.cause(id_, members[0].identity.label, engine, namespaces)
         for entry in members:
-            self._update_container(table, entry, attachments, gateway)
-        table.sandboxes.put(id_, _record(id_, members))
-        if removed := old_addresses - {each.address for each in attachments}:
+            self._update_container(table, entry, attachments, gateway, rules)
+        old, new = table.sandboxes.get(id_), self._put(table, id_, members)
+        removed = old_addresses - {each.address for each in attachments}
+        if old is not None and old.detour not in _BY_RULES and rules:  # direct connections would bypass them
+            log.info("%s has firewall rules, so it takes its engine's network", members[0].identity.label)
+            removed = {*old_addresses, unpack(new.vip)}
+        if removed:
             # Deferred, because this process must not fork while the table is open.
             self._context.loop.call_later(0, partial(self._close_lost_connections, id_, removed))
+
+    def _put(self, table: Table, id_: int, members: list[ProgramEntry]) -> Sandbox:
+        """Write and return the sandbox's record."""
+        old, new = table.sandboxes.get(id_), _record(id_, members)
+        own = detours.networks(new)
+        has_detours = bool(new.detour) or any(own & other for key, other in self._detoured.items() if key != id_)
+        new = new._replace(open_to_members=has_detours and any(map(_has_closed_ports, members)))
+        table.sandboxes.put(id_, new)
+        if old is not None and (old.open_to_members, old.detour) != (new.open_to_members, new.detour):
+            for entry in members:  # this also makes the worker and the relay update its ports on the engine's network
+                self._tagging.notify_children(entry, entry.identity.tags)
+        self._set_detoured(table, id_, own if new.detour else frozenset())
+        return new
+
+    def _set_detoured(self, table: Table, id_: int, networks: frozenset[str]) -> None:
+        """Record on which networks a sandbox takes a detour, and update the neighbours that have closed ports."""
+        before = self._detoured.pop(id_, frozenset())
+        if networks:
+            self._detoured[id_] = networks
+        if networks != before:
+            for other in {each.sandbox for entry, each in self._containers() if _has_closed_ports(entry)} - {id_}:
+                if table.sandboxes.get(other) is not None:
+                    self._put(table, other, self._members(other))
 
     def _close_lost_connections(self, id_: int, removed: set[str]) -> None:
         """Close, in a forked process, the connections that the sandbox has lost with these addresses."""
@@ -165,7 +205,9 @@ class SandboxTracker:
         except OSError as error:
             log.error("%s has left a network, but its connections stay open: %s", members[0].identity.label, error)
 
-    def _update_container(self, table: Table, entry: ProgramEntry, attachments: list[Attachment], gateway: str) -> None:
+    def _update_container(
+        self, table: Table, entry: ProgramEntry, attachments: list[Attachment], gateway: str, rules: str
+    ) -> None:
         before = entry.container
         assert before is not None
         if before.in_pod:
@@ -175,6 +217,7 @@ class SandboxTracker:
             container = before._replace(
                 attachments=sandbox_changes.attachments(before.attachments, attachments, neighbours)
             )
+        container = sandbox_changes.with_detour(container, _BY_RULES, rules)
         try:
             tags, dropped = sandbox_changes.tags(entry.identity.tags, container, self._pod(before))
         except Refusal as refusal:
@@ -218,20 +261,25 @@ def _record(id_: int, members: list[ProgramEntry]) -> Sandbox:
     containers = {entry.number: entry.container for entry in members if entry.container is not None}
     non_execs = [number for number, container in containers.items() if not container.is_exec]
     identity, first = members[0].identity, containers[members[0].number]
-    isolated = any(container.access == ISOLATED for container in containers.values())
+    detour = sandbox_changes.detour(containers.values())
     return Sandbox(
         id_,
         identity.name or "",
         identity.vip,
         identity.tags,
-        tuple(each._replace(isolated=each.isolated or isolated) for each in first.attachments),
+        tuple(each._replace(isolated=each.isolated or bool(detour)) for each in first.attachments),
         tuple(non_execs),
         tuple(sorted({containers[number].alias for number in non_execs} - {""})),
         first.private,
         first.plain,
         first.in_pod,
         first.owner,
+        detour,
     )
+
+
+def _has_closed_ports(entry: ProgramEntry) -> bool:
+    return entry.container is not None and (entry.container.ports is not None or bool(groups(entry.identity.tags)))
 
 
 def _does_not_fit(key: str) -> str:

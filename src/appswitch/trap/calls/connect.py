@@ -27,7 +27,7 @@ from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.resolve import resolve, vip_and_destination
-from appswitch.model.routing.results import ByGateway, Decision, Deny, GoOutside, Reach, Refuse
+from appswitch.model.routing.results import ByGateway, Decision, Deny, DirectFirst, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
@@ -39,7 +39,7 @@ from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
 from appswitch.trap.sockets import Listener
-from appswitch.trap.transports import egress, full_queue, remote, tcp, unix
+from appswitch.trap.transports import egress, fallback, full_queue, remote, tcp, unix
 from appswitch.trap.transports.attempt import Attempt, loopback_address, raw_connect
 from appswitch.trap.transports.background import BackgroundConnect
 from appswitch.trap.transports.gateway import GatewayConnect
@@ -231,7 +231,7 @@ def _route(attempt: Attempt, destination: bytes, port: int) -> None:
     first = random.randrange(len(decision.service.endpoints) or 1)
     decide = partial(attempt.worker.decide, attempt.program)
     attempt.cluster_ip = destination, port
-    attempt.fallbacks = cluster_ip.choices(decision.service, attempt.cluster_ip, first, decide)
+    attempt.fallbacks = cluster_ip.choices(decision, attempt.cluster_ip, first, decide)
     _execute(attempt, *next(attempt.fallbacks))
 
 
@@ -322,7 +322,10 @@ def _connect_to_service(attempt: Attempt, reach: Reach, port: int) -> None:
         worker.balancer.count(ordered)
     source = attempt.bound_source(reach.destination) if attempt.binding else reach.source
     note = attempt.note(UNIX, source or reach.source, reach.destination, port)
-    try_instances(attempt, reach, ordered, note)
+    if isinstance(reach, DirectFirst) and ordered[0].remote:
+        fallback.connect(attempt, reach, ordered, note)
+    else:
+        try_instances(attempt, reach, ordered, note)
 
 
 def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], note: Note) -> None:
@@ -345,9 +348,9 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
         _select_instance(attempt, full[0])
         retry = partial(worker.handle, partial(connect, started_at=attempt.started_at), attempt.program, attempt.call)
         full_queue.wait(attempt, full[0], note, retry)
-    elif (fallback := next(attempt.fallbacks, None)) is not None:
+    elif (choice := next(attempt.fallbacks, None)) is not None:
         attempt.row, attempt.server_program = None, 0
-        _execute(attempt, *fallback)
+        _execute(attempt, *choice)
     elif code == errno.ECONNREFUSED:
         current = worker.decide(attempt.program, reach.destination, port)
         # A listener that has just closed may have hidden a less specific one of the same program.

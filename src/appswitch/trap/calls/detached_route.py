@@ -17,7 +17,7 @@ from appswitch.linux import clock, namespace, placeholder, sock_diag
 from appswitch.model.address import pack
 from appswitch.model.flow import NO_LISTENER, Flow
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Reach, Refuse, found_service
+from appswitch.model.routing.results import ByEngine, ByGateway, Deny, GoOutside, Reach, Refuse
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.calls import unknown_port
 from appswitch.trap.program import TrappedProgram, read_options
@@ -25,6 +25,7 @@ from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
+from appswitch.trap.transports.fallback import FallbackConnect
 from appswitch.trap.transports.gateway import GatewayConnect
 from appswitch.trap.worker import Worker
 
@@ -46,12 +47,14 @@ def execute(
     worker, program, (address, port) = connect.worker, connect.program, connect.end.peer
     decision, flow = worker.decide(program, address, port), partial(flow_of, worker, program, address, port)
     if isinstance(decision, cluster_ip.Translate):
-        choices = cluster_ip.choices(decision.service, (address, port), 0, partial(worker.decide, program))
-        usable = (choice for choice in choices if found_service(choice.decision))
+        choices = cluster_ip.choices(decision, (address, port), 0, partial(worker.decide, program))
+        usable = (choice for choice in choices if isinstance(choice.decision, Reach | ByEngine | Deny))
         address, port, decision = next(usable, (address, port, Refuse(NO_LISTENER)))
     worker.flows.audit_decision(decision, program.number, (address, port))
     if isinstance(decision, Reach):
         to_service(decision, port)
+    elif isinstance(decision, ByEngine) and isinstance(connect, BackgroundConnect):
+        FallbackConnect(connect, [cluster_ip.Choice(address, port, decision)], started_at).start()
     elif isinstance(decision, ByGateway):
         GatewayConnect(connect, decision, flow().decided(decision), started_at).start()
     elif isinstance(decision, GoOutside) and direct is not None:

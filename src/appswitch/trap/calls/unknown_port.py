@@ -13,8 +13,8 @@ from collections.abc import Callable
 
 from appswitch.linux.timers import Timer
 from appswitch.model.flow import Flow
+from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import found_service
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.worker import Worker

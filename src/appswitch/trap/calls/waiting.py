@@ -11,8 +11,9 @@ from socket import SO_SNDTIMEO
 
 from appswitch.model.address import is_v4
 from appswitch.model.containers.sandbox import direct_source
+from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Refuse, found_service
+from appswitch.model.routing.results import Refuse
 from appswitch.table import names
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.attempt import Attempt

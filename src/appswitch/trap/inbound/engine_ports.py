@@ -7,30 +7,34 @@ A `row` describes one listener of the container: `bound` is the address that it 
 from __future__ import annotations
 
 import _socket
+from collections.abc import Callable
 from contextlib import suppress
+from typing import Any
 
-from appswitch.linux import sock_diag
+from appswitch.linux import credentials, sock_diag
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_any, is_loopback, is_v4, pack, unpack
+from appswitch.model.containers import detours
 from appswitch.model.containers.container import Container
+from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.exposure import ANY4, ANY6, PublishedSocket, server_address
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.policy.rules import DENY
-from appswitch.model.service import Service
+from appswitch.model.service import TCP, Service
 from appswitch.model.states import DOWN
 from appswitch.trap.worker import Worker
 
 _LOOPBACK = {ANY4: "127.0.0.1", ANY6: "::1"}
 
 
-def addresses_to_bind(container: Container, row: Service) -> list[PublishedSocket]:
+def addresses_to_bind(container: Container, own: Sandbox | None, row: Service) -> list[PublishedSocket]:
     """Return the addresses to bind in the engine's namespace for a listener.
 
     Loopback there is included, because `kubectl port-forward` and containers under runc use it. A pod's port is bound
-    even if it is closed to clients, for the kubelet's probes.
+    even if it is closed to clients, for the kubelet's probes. So is a port that containers reach by a detour.
     """
     if row.state == DOWN or row.bound == OWN_LINK:  # that link-local address is on our device, not the engine's
         return []
-    is_open = container.is_port_open(row.port, "tcp", row.tags) or container.in_pod
+    is_open = container.is_port_open(row.port, "tcp", row.tags) or container.in_pod or bool(own and own.open_to_members)
     if is_loopback(row.bound):
         addresses = [unpack(row.bound)]
     elif not is_any(row.bound) and row.bound != row.vip:
@@ -47,16 +51,36 @@ def admit(
 ) -> list[Service]:
     """Return the instances that this client may reach. A client at a sandbox's address has that sandbox's identity."""
     address, sandboxes = client[0], worker.table.sandboxes
-    sandbox = None if is_loopback(address) else sandboxes.at(address, sandboxes.of(container))
+    own = sandboxes.of(container)
+    sandbox = None if is_loopback(address) else sandboxes.at(address, own)
     party = outsider(address) if sandbox is None else sandbox.party(worker.table.policy.access())
     if container.in_pod and sandbox is None and _falls_to_deny(worker, party, rows[0]) and _is_hosts_root(sock, client):
         # The kubelet shares its address with forwarded clients, so no rule could single it out.
         party = outsider(LOOPBACK4)
-    is_open = container.is_port_open(rows[0].port, "tcp", rows[0].tags)
+    if own is not None and own.detour == detours.UNCOPIED_RULES:
+        worker.flows.deny_at(party, rows[0], detours.EXPLANATIONS[own.detour])
+        return []
+    is_open = container.is_port_open(rows[0].port, "tcp", rows[0].tags) or detours.comes_by_detour(sandbox, own)
     if is_open or is_loopback(address) or _is_hosts_root(sock, client):
         return worker.flows.admit(party, rows)
     worker.flows.deny_at(party, rows[0], f"port {rows[0].port} is not among its appswitch.ports")
     return []
+
+
+def accept_as_server(worker: Worker, number: int, port: int, accept: Callable[[], Any]) -> Any:
+    """Call `accept` as the user who serves a container's port, if firewall rules may match its replies by owner."""
+    program = worker.programs.get(number)
+    if program is None or program.engine is None or not program.engine.is_filtered(worker.table):
+        return accept()
+    for row in worker.table.services(number, TCP):
+        if row.port == port and (listener := worker.listeners.get(row.cookie)) is not None:
+            for thread in (*listener.waiting, *listener.accepted_by, listener.holder[0]):
+                try:
+                    user = credentials.of_thread(thread)
+                except OSError:  # it has exited
+                    continue
+                return credentials.call_as(user, accept)
+    return accept()
 
 
 def _falls_to_deny(worker: Worker, client: Party, row: Service) -> bool:

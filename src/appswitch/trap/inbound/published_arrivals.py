@@ -114,8 +114,14 @@ class PublishedPorts:
     def _add(self, worker: Worker, published: PublishedPort) -> PublishedPort:
         on_accept = partial(self._on_accept, worker, published)
         update = partial(self._update_listening, worker, published)
+        run_accept = partial(engine_ports.accept_as_server, worker, published.engine_program, published.endpoint.port)
         published.acceptor = Acceptor(
-            worker.events, published.sock.fileno(), on_accept, worker.handle_fd_shortage, on_shutdown=update
+            worker.events,
+            published.sock.fileno(),
+            on_accept,
+            worker.handle_fd_shortage,
+            on_shutdown=update,
+            run_accept=run_accept,
         )
         self._ports[published.vip, published.endpoint, published.engine_program] = published
         return published
@@ -139,7 +145,9 @@ class PublishedPorts:
         program = worker.programs.get(row.program)
         if program is None or program.engine is None:
             return
-        for endpoint in engine_ports.addresses_to_bind(program.engine.container, row):
+        for endpoint in engine_ports.addresses_to_bind(
+            program.engine.container, program.engine.sandbox(worker.table), row
+        ):
             if (row.vip, endpoint, row.program) in self._ports:
                 continue
             try:
@@ -289,7 +297,7 @@ def _is_backend(worker: Worker, row: Service, published: PublishedPort) -> bool:
         container is not None
         and row.program == published.engine_program
         and (row.state in OPEN or container.in_pod)  # Kubernetes decides when a pod gets connections
-        and published.endpoint in engine_ports.addresses_to_bind(container, row)
+        and published.endpoint in engine_ports.addresses_to_bind(container, worker.table.sandboxes.of(container), row)
     )
 
 

@@ -14,9 +14,10 @@ import select
 import socket
 from collections.abc import Callable
 from contextlib import closing, nullcontext
+from functools import partial
 from socket import SOCK_STREAM, SOL_SOCKET
 
-from appswitch.linux import routes, sockaddr
+from appswitch.linux import credentials, firewall_copy, routes, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.model.address import is_loopback
 from appswitch.model.flow import Flow
@@ -45,9 +46,13 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
     is_engine_first = program.engine is not None and program.engine.container.engine_first
     sees_real_address = is_engine_first or is_loopback(destination)
     attempt.check_unique(None if sees_real_address else source, destination, port)
+    is_filtered = program.engine is not None and program.engine.is_filtered(worker.table)
+    if is_filtered:
+        _update_rules(worker, program)
     with nullcontext() if program.engine is None else program.engine.entered():
         address = _address(attempt.family, destination, port)
-        new = _socket.socket(attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
+        create = partial(_socket.socket, attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
+        new = credentials.call_as(credentials.of_thread(call.tid), create) if is_filtered else create()
     with closing(new):
         if program.identity.uid != os.geteuid():
             os.fchown(new.fileno(), program.identity.uid, -1)  # for firewall rules and services that check the owner
@@ -75,6 +80,16 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
             program.reply(call)
         else:
             wait_established(worker, program, call, os.dup(new.fileno()), lambda code: attempt.record(flow.ended(code)))
+
+
+def _update_rules(worker: Worker, program: TrappedProgram) -> None:
+    """Apply the firewall rules that a container has just added, before the supervisor notices them. Raises Failure."""
+    assert program.engine is not None
+    try:
+        state_dir = f"{worker.settings.run_dir}/state"
+        firewall_copy.copy_rules(program.diag.fileno(), program.engine.diag.fileno(), state_dir)
+    except OSError:
+        raise Failure(errno.EACCES) from None
 
 
 def _address(family: int, destination: bytes, port: int) -> bytes:

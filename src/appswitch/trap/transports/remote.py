@@ -92,7 +92,8 @@ def _fallback_targets(attempt: Attempt) -> dict[Service, Address]:
     return {
         row: (address, port)
         for address, port, decision in upcoming
-        if type(decision) is Reach and decision.source == attempt.reach.source  # a subclass needs an audit record
+        if isinstance(decision, Reach) and decision.source == attempt.reach.source
+        if not any(verdict.audit for verdict in decision.verdicts)  # that would need a record
         for row in decision.instances
     }
 

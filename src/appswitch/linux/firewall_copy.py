@@ -1,0 +1,82 @@
+"""Copies the firewall rules of a container's program to the network namespace that its engine made, the *sandbox*.
+
+The program runs in a namespace of its own, where `nsenter`, a privileged exec and the program itself add rules. Its TCP
+packets only cross the sandbox, so the rules must be there too. A namespace is given by a socket in it.
+"""
+
+from __future__ import annotations
+
+import errno
+import fcntl
+import json
+import socket
+import sys
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+from appswitch.linux import nftables, other_namespace, xtables
+from appswitch.linux.sockopt import SO_NETNS_COOKIE
+from appswitch.linux.view import view
+
+
+def copy_rules(own: int, sandbox: int, state_dir: str) -> None:
+    """Bring the sandbox's copy of the rules in the program's `own` namespace up to date. Raises OSError.
+
+    Several processes may call this. They share a file in `state_dir` that says what was last copied.
+    """
+    cookie = _cookie(own)
+    with open(_state_path(state_dir, cookie), "a+", encoding="utf-8") as file:
+        fcntl.flock(file, fcntl.LOCK_EX)
+        file.seek(0)
+        before = file.read()
+        state: dict[str, Any] = {}
+        with suppress(ValueError):
+            state = json.loads(before)
+        try:
+            _copy_nftables(own, sandbox, f"appswitch{cookie}-".encode(), state)
+            _copy_legacy(own, sandbox, state)
+        finally:
+            if (after := json.dumps(state)) != before:
+                file.truncate(0)
+                file.write(after)
+
+
+def forget(cookie: int, state_dir: str) -> None:
+    """Delete the state of `copy_rules` for the namespace with this cookie, whose programs have ended."""
+    _state_path(state_dir, cookie).unlink(missing_ok=True)
+
+
+def _cookie(namespace: int) -> int:
+    return int.from_bytes(view(namespace).getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8), sys.byteorder)
+
+
+def _state_path(state_dir: str, cookie: int) -> Path:
+    return Path(state_dir, f"firewall-{cookie}")
+
+
+def _copy_nftables(own: int, sandbox: int, prefix: bytes, state: dict[str, Any]) -> None:
+    with other_namespace.of_socket(own):
+        if (generation := nftables.generation()) == state.get("generation", 0):
+            return
+        items = nftables.read()
+    with other_namespace.of_socket(sandbox):
+        nftables.replace_copy(items, prefix)
+    state["generation"] = generation
+
+
+def _copy_legacy(own: int, sandbox: int, state: dict[str, Any]) -> None:
+    """Copy the tables of iptables-legacy. A namespace has only one of each name, so no other rules may be in it."""
+    with other_namespace.of_socket(own):
+        tables = xtables.tables()
+    for table in tables:
+        key = f"{table.family.name} {table.name}"
+        source_digest, copy_digest = state.get(key, ("", ""))
+        if table.digest == source_digest or not (source_digest or any(table.rules())):
+            continue
+        with other_namespace.of_socket(sandbox):
+            old = xtables.read(table.family, table.name)
+            if any(old.rules()) and old.digest != copy_digest:
+                raise OSError(errno.EEXIST, f"the engine's table {table.name} of iptables-legacy has other rules")
+            xtables.replace(old, table)
+            state[key] = table.digest, xtables.read(table.family, table.name).digest

@@ -1,0 +1,104 @@
+"""Decides when a container takes a *detour*: its traffic crosses its engine's network, so that the rules there hold.
+
+A *sandbox* is the network namespace that the engine (Docker, Kubernetes) made. `own` is the client's, or None outside
+containers. Policy is applied before a detour, as for a direct connection. What the engine's network cannot carry, such
+as a connection to a program of `appswitch run`, stays direct unless the cause of the detour is one of `STRICT`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from appswitch.model.address import is_v4, pack
+from appswitch.model.containers.engine_tags import has_rules
+from appswitch.model.containers.sandbox import PODS, Sandbox
+
+#: The causes of a detour. They are stored, and sent to other hosts.
+UNCOPIED_RULES, FIREWALL, NET_ADMIN = "uncopied-rules", "firewall", "net-admin"
+NETWORK_POLICY, OTHER_POLICY, BANDWIDTH, CHOSEN = "network-policy", "other-policy", "bandwidth", "chosen"
+#: Their explanations, the most restrictive first.
+EXPLANATIONS = {
+    UNCOPIED_RULES: "its firewall rules cannot be applied to TCP, so it has none: see `appswitch logs`",
+    FIREWALL: "its network namespace has firewall rules",
+    NETWORK_POLICY: "a NetworkPolicy selects it",
+    OTHER_POLICY: "the cluster has network policies of a kind that AppSwitch cannot evaluate",
+    NET_ADMIN: "it, or a process that shares its network, may set firewall rules (CAP_NET_ADMIN)",
+    BANDWIDTH: "it has a bandwidth annotation",
+    CHOSEN: "it has appswitch.path=engine",
+}
+#: With these, rules that the switch does not know may forbid a connection.
+STRICT = frozenset({UNCOPIED_RULES, FIREWALL, NETWORK_POLICY, OTHER_POLICY})
+#: With these, rules in the sandbox may match the owner of a socket.
+FILTERED = frozenset({UNCOPIED_RULES, FIREWALL, NET_ADMIN})
+#: The causes that the node agent reports.
+OF_PODS = frozenset({NETWORK_POLICY, OTHER_POLICY, BANDWIDTH})
+
+
+class NetworkPath(NamedTuple):
+    """Whether a container's connections with others are "direct" or cross the network of its "engine", and why."""
+
+    path: str
+    reason: str
+
+
+def main_cause(causes: Collection[str]) -> str:
+    """Return the most restrictive of the causes, or ""."""
+    return next((cause for cause in EXPLANATIONS if cause in causes), "")
+
+
+def describe(sandbox: Sandbox) -> NetworkPath:
+    if sandbox.detour:
+        return NetworkPath("engine", EXPLANATIONS.get(sandbox.detour, "its host keeps it there"))
+    if not sandbox.attachments or any(each.network and not each.isolated for each in sandbox.attachments):
+        return NetworkPath("direct", "no rule of its engine is known to apply")
+    if sandbox.pod:
+        return NetworkPath("engine", "no node agent has reported on the pod, so a NetworkPolicy may select it")
+    if any(each.isolated for each in sandbox.attachments):
+        return NetworkPath("engine", "its network keeps its members apart (enable_icc=false)")
+    return NetworkPath("engine", "its network is not known to AppSwitch")
+
+
+def networks(sandbox: Sandbox) -> frozenset[str]:
+    """Return the names of the networks on which the engine may connect the sandbox with others."""
+    return frozenset({PODS} if sandbox.pod else {each.network for each in sandbox.attachments} - {""})
+
+
+def engine_address(own: Sandbox | None, target: Sandbox, like: bytes) -> bytes | None:
+    """Return the target's address on a network of the engine that connects the two, in the family of `like`."""
+    for attached in target.attachments:
+        if own is None:
+            is_connected = not target.host
+        else:
+            is_shared = (PODS if target.pod else attached.network) in networks(own)
+            is_connected = is_shared and (attached.routed or own.host == target.host)
+        if is_connected and is_v4(address := pack(attached.address)) == is_v4(like):
+            return address
+    return None
+
+
+def applies(own: Sandbox | None, target: Sandbox) -> bool:
+    """Return whether a connection between the two must cross the engine's network, if that connects them."""
+    if own is None:  # the target would see a program as a client from outside, so only rules are a reason for that
+        return has_rules(target.tags)
+    return bool(own.detour or target.detour) and (own.host, own.id) != (target.host, target.id)
+
+
+def connects(own: Sandbox | None, target: Sandbox) -> bool:
+    """Return whether the two reach each other by a detour."""
+    likes = (pack(each.address) for each in target.attachments)
+    return applies(own, target) and any(engine_address(own, target, like) for like in likes)
+
+
+def comes_by_detour(client: Sandbox | None, server: Sandbox | None) -> bool:
+    """Return whether a client on the engine's network is a container that would otherwise connect directly."""
+    return client is not None and server is not None and connects(client, server)
+
+
+def targets(own: Sandbox | None, servers: Iterable[Sandbox], destination: bytes) -> list[tuple[Sandbox, bytes]]:
+    """Return the engine addresses that stand in for a virtual IP, or [] if connections to it take no detour.
+
+    `servers` are the sandboxes of its instances. Those that need no detour are included, so that they get their share.
+    """
+    found = [(server, address) for server in servers if (address := engine_address(own, server, destination))]
+    return found if any(applies(own, server) for server, _ in found) else []

@@ -1,0 +1,126 @@
+"""Notices firewall rules that are added to, or removed from, the network namespaces of running containers.
+
+A *sandbox* is the namespace that an engine made for a container or pod; its programs run in others. Each namespace is
+identified by its cookie, and reached through a socket in it.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import select
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from functools import partial
+
+from appswitch.container import firewall, network
+from appswitch.linux import firewall_copy, nftables, other_namespace, xtables
+from appswitch.linux.timers import Timer
+from appswitch.model.containers import detours
+from appswitch.switch.loop import SupervisorLoop
+
+log = logging.getLogger("appswitch.supervisor")
+
+#: Seconds between two looks at the tables of iptables-legacy, whose changes the kernel does not announce.
+_POLL_INTERVAL = 0.5
+
+
+@dataclass(eq=False)
+class _WatchedNamespace:
+    """`sock` is a socket in the namespace, which also receives the notifications of nftables if the kernel has that."""
+
+    sock: int
+    #: The open files that list its tables of iptables-legacy, by name, and a summary of those tables.
+    name_files: dict[str, int] = field(default_factory=dict)
+    legacy: list[str] = field(default_factory=list)
+    #: The cause of a detour that its rules are, or "". None if they must be read again.
+    cause: str | None = None
+
+
+class FirewallWatch:
+    """`on_change` gets the ID of a sandbox whose rules may have changed, and should call `cause`."""
+
+    def __init__(self, loop: SupervisorLoop, state_dir: str, on_change: Callable[[int], None]) -> None:
+        self._loop, self._state_dir, self._on_change = loop, state_dir, on_change
+        self._sandboxes: dict[int, dict[int, _WatchedNamespace]] = {}
+        self._timer = Timer(loop, self._poll)
+
+    def cause(self, id_: int, label: str, sandbox: int, programs: Iterable[int]) -> str:
+        """Watch a sandbox and its programs' namespaces, and return the cause of a detour, or "". Raises OSError."""
+        watched = self._sandboxes.setdefault(id_, {})
+        current = {network.sandbox_of(fd): fd for fd in programs} | {id_: sandbox}
+        self._close(watched, watched.keys() - current.keys())
+        for cookie, fd in current.items():
+            if cookie not in watched:
+                watched[cookie] = self._watch(id_, fd)
+            if watched[cookie].cause is None:
+                watched[cookie].cause = self._read(label, fd, None if cookie == id_ else sandbox)
+        if not self._timer.pending:
+            self._timer.start(_POLL_INTERVAL)
+        return detours.main_cause([each.cause or "" for each in watched.values()])
+
+    def forget(self, id_: int) -> None:
+        watched = self._sandboxes.pop(id_, {})
+        self._close(watched, set(watched))
+
+    def _read(self, label: str, fd: int, copy_to: int | None) -> str:
+        """Return the cause of a detour that a namespace's rules are, after updating their copy. Errors fail closed."""
+        has_rules = True
+        try:
+            has_rules = firewall.has_rules(fd)
+            if copy_to is not None:
+                firewall_copy.copy_rules(fd, copy_to, self._state_dir)
+        except BlockingIOError:  # a legacy table has changed meanwhile, which the next poll notices
+            pass
+        except OSError as error:
+            if has_rules and copy_to is not None:
+                problem = f"its firewall rules cannot be copied to its engine's network namespace ({error.strerror})"
+                log.error("%s has no TCP, because %s: remove them, or run it with runc", label, problem)
+                return detours.UNCOPIED_RULES
+        return detours.FIREWALL if has_rules else ""
+
+    def _watch(self, id_: int, fd: int) -> _WatchedNamespace:
+        with other_namespace.of_socket(fd):
+            if not nftables.generation():
+                return _WatchedNamespace(os.dup(fd))
+            watched = _WatchedNamespace(nftables.watch().detach())
+        self._loop.watch(watched.sock, select.EPOLLIN, partial(self._on_notification, id_, watched))
+        return watched
+
+    def _close(self, watched: dict[int, _WatchedNamespace], cookies: set[int]) -> None:
+        for cookie in cookies:
+            each = watched.pop(cookie)
+            self._loop.close_later([each.sock, *each.name_files.values()])
+            firewall_copy.forget(cookie, self._state_dir)
+
+    def _on_notification(self, id_: int, watched: _WatchedNamespace, _events: int) -> None:
+        with suppress(OSError):  # EAGAIN when empty; after ENOBUFS, the next turn continues
+            while os.read(watched.sock, 1 << 16):
+                pass
+        watched.cause = None
+        self._on_change(id_)
+
+    def _poll(self) -> None:
+        if self._sandboxes:
+            self._timer.start(_POLL_INTERVAL)
+        files = [name for name in xtables.NAME_FILES.values() if os.path.exists(f"/proc/self/net/{name}")]
+        for id_, namespaces in list(self._sandboxes.items()) if files else ():
+            for watched in namespaces.values():
+                with suppress(OSError):  # a table has changed meanwhile, or descriptors have run out
+                    if (legacy := _summarize_legacy(watched, files)) != watched.legacy:
+                        watched.legacy, watched.cause = legacy, None
+            if any(watched.cause is None for watched in namespaces.values()):
+                self._on_change(id_)
+
+
+def _summarize_legacy(watched: _WatchedNamespace, files: list[str]) -> list[str]:
+    """Return the digest of each legacy table. For a namespace without any, this costs one read for each file."""
+    for name in files:
+        if name not in watched.name_files:
+            with other_namespace.of_socket(watched.sock):
+                watched.name_files[name] = os.open(f"/proc/thread-self/net/{name}", os.O_RDONLY)
+    if not any(os.pread(fd, 64, 0) for fd in watched.name_files.values()):
+        return []
+    with other_namespace.of_socket(watched.sock):
+        return [table.digest for table in xtables.tables()]

@@ -1,0 +1,131 @@
+"""Firewall rules hold whenever they arrive and whoever adds them, because the container takes Docker's network."""
+
+import json
+
+import pytest
+
+from external.containers import dockerd
+from external.containers.dockerd import RUN, address
+from external.containers.images import BOX
+from external.containers.machine import Machine
+from support.program import wait_until
+
+SERVE = f"{BOX} probe serve 7"
+#: Prints, for TCP and UDP, the client's address as the server sees it, or else `no`.
+ASK = "for p in tcp udp; do timeout {seconds} probe ask $p {host} 7 | grep -o '^[0-9.]\\+' || echo no; done"
+REFUSED = ["no", "no"]
+
+
+@pytest.fixture(scope="module")
+def docker(machine: Machine) -> Machine:
+    dockerd.set_up(machine)
+    machine.sh("docker network create front")
+    machine.sh(f"{RUN} -d --network front --name web {SERVE}; {RUN} -d --network front --name app -u 1000 {SERVE}")
+    for name in ("web", "app"):
+        machine.wait_service(name, 2)
+    return machine
+
+
+def ask(docker: Machine, container: str, host: str, options: str = "", seconds: int = 20) -> list[str]:
+    (docker.folder / "ask.sh").write_text(ASK.format(host=host, seconds=seconds))
+    return docker.sh(f"docker exec -i {options} {container} sh <ask.sh 2>/dev/null").split()
+
+
+def wait_path(docker: Machine, name: str, path: str) -> str:
+    """Returns the reason."""
+
+    def look() -> list[str]:
+        row = json.loads(docker.sh(f"appswitch inspect {name} -o json"))["programs"][0]
+        return [row["path_reason"]] if row["path"] == path else []
+
+    return wait_until(look, docker.logs)[0]
+
+
+def enter(docker: Machine, container: str, namespace: str) -> str:
+    """The engine's namespace is where node agents add rules. Its process's is where `nsenter -t` does."""
+    option = "--net={{.NetworkSettings.SandboxKey}}" if namespace == "engine" else "-n -t {{.State.Pid}}"
+    return "nsenter " + docker.sh(f"docker inspect -f '{option}' {container}")
+
+
+@pytest.mark.parametrize(("tool", "namespace"), [("iptables-nft", "process"), ("iptables-legacy", "engine")])
+def test_rules_that_arrive_later_hold_both_ways_until_they_are_removed(
+    docker: Machine, tool: str, namespace: str
+) -> None:
+    there, own = f"{enter(docker, 'app', namespace)} {tool}", [address(docker, "app")] * 2
+    docker.sh("docker exec -d web sh -c 'sleep inf | nc app 7'")
+    docker.until("appswitch ps --connections | grep ':7 '")
+    docker.sh(f"{there} -A OUTPUT -p tcp --dport 9 -j REJECT")
+    assert "firewall rules" in wait_path(docker, "app", "engine")
+    docker.until("! appswitch ps --connections | grep ':7 '")
+    assert ask(docker, "app", "web") == ask(docker, "app", "web.appswitch") == own
+    assert ask(docker, "web", "app.appswitch") == [address(docker, "web")] * 2
+    for protocol in ("tcp", "udp"):
+        docker.sh(f"for chain in INPUT OUTPUT; do {there} -A $chain -p {protocol} --dport 7 -j REJECT; done")
+    wait_until(lambda: ask(docker, "web", "app") == REFUSED, docker.logs)
+    assert (
+        ask(docker, "app", "web")
+        == ask(docker, "app", "web.appswitch")
+        == ask(docker, "web", "app.appswitch")
+        == REFUSED
+    )
+    docker.sh(f"{there} -F")
+    wait_path(docker, "app", "direct")
+    assert ask(docker, "app", "web") == own
+
+
+def test_rules_by_owner_hold_for_requests_and_replies(docker: Machine) -> None:
+    there = enter(docker, "app", "engine")
+    rules = "add table ip t; add chain ip t out { type filter hook output priority 0; }"
+    docker.sh(f"{there} nft '{rules}; add rule ip t out meta skuid 1000 ip daddr {address(docker, 'web')} reject'")
+    wait_path(docker, "app", "engine")
+    assert ask(docker, "app", "web", "-u 0") == [address(docker, "app")] * 2
+    assert ask(docker, "app", "web", seconds=2) == ask(docker, "web", "app", seconds=2) == REFUSED
+    docker.sh(f"{there} nft delete table ip t")
+    wait_path(docker, "app", "direct")
+
+
+def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --name bridged {SERVE}")
+    docker.wait_service("bridged", 2)
+    script = f"probe ask tcp {address(docker, 'bridged')} 7"
+    for options, tool in (("", "iptables-nft"), ("-l appswitch.weight=1", "iptables-legacy")):
+        steps = f"{script}; {tool} -A OUTPUT -j REJECT; {script}"
+        output = docker.sh(f"{RUN} --rm --cap-add NET_ADMIN {options} {BOX} sh -c '{steps}' 2>/dev/null")
+        assert [line[:3] for line in output.splitlines()] == ["172", "ECO"]
+
+
+def test_groups_and_names_hold_on_the_engines_network_and_it_counts_the_traffic(docker: Machine) -> None:
+    run = f"{RUN} -d --network front -l appswitch.tag.group"
+    docker.sh(f"{run}=1 --name db {SERVE}; {run}=1 -l appswitch.path=engine --name friend {BOX}")
+    docker.sh(f"{run}=2 -l appswitch.path=engine --name stranger {BOX}")
+    docker.wait_service("db", 2)
+    assert "appswitch.path" in wait_path(docker, "friend", "engine")
+    assert ask(docker, "friend", "db.appswitch") == ask(docker, "friend", "db") == [address(docker, "friend")] * 2
+    assert ask(docker, "stranger", address(docker, "db")) == REFUSED
+    docker.attempt(f"setpriv --reuid 1000 busybox nc -w 1 {address(docker, 'db')} 7")
+    assert "appswitch.ports" in docker.until("appswitch denials | grep appswitch.ports")
+    flows = json.loads(docker.sh("appswitch flows --from friend --to db -o json"))
+    assert {flow["transport"] for flow in flows if flow["port"] == 7} == {"egress"}
+    assert "takes auto or engine" in docker.refusal(f"{RUN} --rm -l appswitch.path=bridge {BOX} true")
+
+
+def test_rules_that_cannot_be_copied_stop_tcp(docker: Machine) -> None:
+    for namespace in ("engine", "process"):
+        docker.sh(f"{enter(docker, 'app', namespace)} iptables-legacy -t mangle -A OUTPUT -p tcp --dport 9 -j DROP")
+    docker.until("appswitch inspect app | grep 'cannot be applied'")
+    assert ask(docker, "app", "web")[0] == ask(docker, "web", "app")[0] == "no"
+
+
+def test_a_free_address_of_the_names_range_is_outside_in_both_directions(docker: Machine) -> None:
+    (docker.folder / "probe").write_text(docker.sh("docker exec web cat /bin/probe"))
+    docker.sh(
+        "ip netns add lan; ip link add out up type veth peer eth0 netns lan; ip address add 192.0.2.2/24 dev out; "
+        "ip -n lan link set eth0 up; ip -n lan address add 100.101.0.5/32 dev eth0; "
+        "ip -n lan address add 192.0.2.1/24 dev eth0; ip -n lan route add default via 192.0.2.2 src 100.101.0.5; "
+        "ip route add default via 192.0.2.1; ip netns exec lan python3 probe serve 7 100.101.0.5 &>/dev/null &"
+    )
+    docker.sh(f"{RUN} -d --name public -p 7:7 -p 7:7/udp {SERVE}")
+    wait_until(lambda: ask(docker, "public", "100.101.0.5") == ["192.0.2.2"] * 2, docker.logs)
+    for protocol in ("tcp", "udp"):
+        assert docker.until(f"ip netns exec lan python3 probe ask {protocol} 192.0.2.2 7 | grep ^100.101.0.5")
+    assert ask(docker, "friend", "100.101.0.5") == REFUSED

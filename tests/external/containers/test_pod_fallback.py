@@ -1,0 +1,64 @@
+"""Pods on two nodes use the pod network while the nodes' own ports are blocked. The test plays the node agents."""
+
+import json
+import threading
+from contextlib import ExitStack, suppress
+
+from appswitch.control import client
+from appswitch.control.errors import SwitchError
+from appswitch.control.paths import RunDir
+from appswitch.control.requests import ReportKubernetes
+from appswitch.model.routing.cluster_ip import MAX_LEASE
+from external.containers import kubelet
+from external.containers.kubelet import endpoint
+from external.containers.machine import Machine
+from external.containers.probing import hosts
+from support.hosts import Hosts
+from support.program import wait_until
+
+__all__ = ["hosts"]
+
+SERVICE, SERVER = "10.96.0.10", "10.99.1.2"
+REPORT = ReportKubernetes(
+    services={f"{SERVICE} 80": ("web.default.svc", [f"{SERVER} 8080"])},
+    pods={f"default/{name}": ([], False, name) for name in ("client", "web")},
+    lease=MAX_LEASE,
+)
+
+
+def report(machine: Machine, done: threading.Event) -> None:
+    with suppress(SwitchError), client.connect(RunDir(str(machine.run_dir)), uid=0) as switch:
+        while switch.request(REPORT) and not done.wait(0.5):
+            pass
+
+
+def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(hosts: Hosts) -> None:
+    with ExitStack() as stack:
+        near, far = nodes = [stack.enter_context(Machine(hosts[number].namespace.enter())) for number in (0, 1)]
+        near.up("--node-name near --node-interface eth0")
+        far.up(f"--join {near.sh('appswitch token 2>/dev/null')} --node-name far")
+        kubelets, done = [], threading.Event()
+        for number, node in enumerate(nodes):
+            node.sh(f"ip route add 10.99.{1 - number}.0/24 via {hosts[1 - number].address}")
+            kubelets.append(kubelet.set_up(node, (f"10.99.{number}.0/24",)))
+            (agent := threading.Thread(target=report, args=(node, done))).start()
+            stack.callback(agent.join)
+        stack.callback(done.set)
+        kubelets[1].start(kubelets[1].pod("web", {}), "main", endpoint("serve web 8080"))
+        pod = kubelets[0].start(kubelets[0].pod("client", {}), "main")
+        real_port = near.wait_service("web.default.pod")[0]["address"].rpartition(":")[2]
+
+        def ask(address: str = SERVER, port: int = 8080) -> tuple[str, str]:
+            """The server's answer, and the transport of the last connection."""
+            answer = kubelets[0].exec(pod, endpoint(f"ask {address} {port} 4"))
+            flows = json.loads(near.sh("appswitch flows --from client.default.pod --last 1 -o json"))
+            return answer.split()[0], flows[0]["transport"]
+
+        wait_until(lambda: ask() == ("web", "remote"), near.logs)
+        assert ask(SERVICE, 80) == ask("web.default.pod") == ("web", "remote")
+        assert not near.ask("status")["problems"]
+        rule = f"add rule ip t c tcp dport {real_port} drop"
+        far.sh(f"nft 'add table ip t; add chain ip t c {{ type filter hook input priority 0; }}; {rule}'")
+        near.sh("appswitch up --upgrade")  # a new worker trusts no earlier connection
+        assert ask() == ask("web.default.pod") == ("web", "egress")
+        assert "direct connections to far fail" in near.sh("appswitch status")
