@@ -10,7 +10,7 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 from support.program import wait_until
 
-SERVE = f"{BOX} probe serve 7"
+SERVE = f"{BOX} sh -c 'while :; do probe serve 7; done'"  # a reset ends the probe
 #: Prints, for TCP and UDP, the client's address as the server sees it, or else `no`.
 ASK = "for p in tcp udp; do timeout {seconds} probe ask $p {host} 7 | grep -o '^[0-9.]\\+' || echo no; done"
 REFUSED = ["no", "no"]
@@ -57,6 +57,7 @@ def test_rules_that_arrive_later_hold_both_ways_until_they_are_removed(
     docker.sh(f"{there} -A OUTPUT -p tcp --dport 9 -j REJECT")
     assert "firewall rules" in wait_path(docker, "app", "engine")
     docker.until("! appswitch ps --connections | grep ':7 '")
+    docker.wait_service("app", 2)
     assert ask(docker, "app", "web") == ask(docker, "app", "web.appswitch") == own
     assert ask(docker, "web", "app.appswitch") == [address(docker, "web")] * 2
     for protocol in ("tcp", "udp"):
@@ -89,7 +90,7 @@ def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> N
     docker.wait_service("bridged", 2)
     script = f"probe ask tcp {address(docker, 'bridged')} 7"
     for options, tool in (("", "iptables-nft"), ("-l appswitch.weight=1", "iptables-legacy")):
-        steps = f"{script}; {tool} -A OUTPUT -j REJECT; {script}"
+        steps = f"{script}; {tool} -A OUTPUT -p tcp -j REJECT; {script}"
         output = docker.sh(f"{RUN} --rm --cap-add NET_ADMIN {options} {BOX} sh -c '{steps}' 2>/dev/null")
         assert [line[:3] for line in output.splitlines()] == ["172", "ECO"]
 

@@ -132,10 +132,9 @@ def test_a_pod_on_the_pod_network_or_among_the_endpoints_sends_to_the_cluster_ip
     assert node.ask(2) == {"EACCES"}
     assert "engine: it has a bandwidth annotation" in node.machine.sh("appswitch inspect client.default.pod")
     node.report(limited="a", selected="b")
-    for name in ("a", "b"):  # their names lead over the pod network, too
-        assert [line.split()[:2] for line in node.ask(2, f"{name}.default.pod", 8080)] == [
-            [name, f"{ADDRESS[name]}:8080"]
-        ]
+    for name in ("a", "b"):  # their virtual IPs lead over the pod network, too
+        [answer] = node.ask(2, vip := node.machine.wait_service(f"{name}.default.pod")[0]["vip"], 8080)
+        assert answer == f"{name} {ADDRESS[name]}:8080 {vip}:8080 {ADDRESS['client']}"
         assert node.transports(2) == {(f"{name}.default.pod", "routed")}
 
 

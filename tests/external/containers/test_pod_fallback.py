@@ -27,9 +27,12 @@ REPORT = ReportKubernetes(
 
 
 def report(machine: Machine, done: threading.Event) -> None:
-    with suppress(SwitchError), client.connect(RunDir(str(machine.run_dir)), uid=0) as switch:
-        while switch.request(REPORT) and not done.wait(0.5):
-            pass
+    while not done.wait(0.1):  # an upgrade ends the connection
+        with suppress(SwitchError):
+            if switch := client.connect(RunDir(str(machine.run_dir)), uid=0):
+                with switch:
+                    while switch.request(REPORT) and not done.wait(0.5):
+                        pass
 
 
 def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(hosts: Hosts) -> None:
@@ -46,7 +49,8 @@ def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(hosts: Hosts
         stack.callback(done.set)
         kubelets[1].start(kubelets[1].pod("web", {}), "main", endpoint("serve web 8080"))
         pod = kubelets[0].start(kubelets[0].pod("client", {}), "main")
-        real_port = near.wait_service("web.default.pod")[0]["address"].rpartition(":")[2]
+        [row] = near.wait_service("web.default.pod")
+        real_port = row["address"].rpartition(":")[2]
 
         def ask(address: str = SERVER, port: int = 8080) -> tuple[str, str]:
             """The server's answer, and the transport of the last connection."""
@@ -55,10 +59,10 @@ def test_a_connect_falls_back_to_the_pod_network_and_status_says_so(hosts: Hosts
             return answer.split()[0], flows[0]["transport"]
 
         wait_until(lambda: ask() == ("web", "remote"), near.logs)
-        assert ask(SERVICE, 80) == ask("web.default.pod") == ("web", "remote")
+        assert ask(SERVICE, 80) == ask(row["vip"]) == ("web", "remote")
         assert not near.ask("status")["problems"]
         rule = f"add rule ip t c tcp dport {real_port} drop"
         far.sh(f"nft 'add table ip t; add chain ip t c {{ type filter hook input priority 0; }}; {rule}'")
         near.sh("appswitch up --upgrade")  # a new worker trusts no earlier connection
-        assert ask() == ask("web.default.pod") == ("web", "egress")
+        assert ask() == ask(row["vip"]) == ("web", "egress")
         assert "direct connections to far fail" in near.sh("appswitch status")
