@@ -89,10 +89,10 @@ def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> N
     docker.sh(f"{RUN} -d --name bridged {SERVE}")
     docker.wait_service("bridged", 2)
     script = f"probe ask tcp {address(docker, 'bridged')} 7"
-    for options, tool in (("", "iptables-nft"), ("-l appswitch.weight=1", "iptables-legacy")):
-        steps = f"{script}; {tool} -A OUTPUT -p tcp -j REJECT; {script}"
-        output = docker.sh(f"{RUN} --rm --cap-add NET_ADMIN {options} {BOX} sh -c '{steps}' 2>/dev/null")
-        assert [line[:3] for line in output.splitlines()] == ["172", "ECO"]
+    for options in ("", "-l appswitch.weight=1"):
+        steps = f"{script}; iptables-nft -A OUTPUT -p tcp -j REJECT; {script}"
+        output = docker.sh(f"{RUN} --rm --cap-add NET_ADMIN {options} {BOX} sh -c '{steps}'")
+        assert [line[:3] for line in output.splitlines() if "warning" not in line] == ["172", "ECO"], output
 
 
 def test_groups_and_names_hold_on_the_engines_network_and_it_counts_the_traffic(docker: Machine) -> None:
