@@ -122,7 +122,7 @@ def test_a_free_address_of_the_names_range_is_outside_in_both_directions(docker:
     docker.sh(
         "ip netns add lan; ip link add out up type veth peer eth0 netns lan; ip address add 192.0.2.2/24 dev out; "
         "ip -n lan link set eth0 up; ip -n lan address add 100.101.0.5/32 dev eth0; "
-        "ip -n lan address add 192.0.2.1/24 dev eth0; ip -n lan route add default via 192.0.2.2 src 100.101.0.5; "
+        "ip -n lan address add 192.0.2.1/24 dev eth0; ip -n lan route add 192.0.2.2 dev eth0 src 100.101.0.5; "
         "ip route add default via 192.0.2.1; ip netns exec lan python3 probe serve 7 100.101.0.5 &>/dev/null &"
     )
     docker.sh(f"{RUN} -d --name public -p 7:7 -p 7:7/udp {SERVE}")
