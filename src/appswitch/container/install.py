@@ -5,6 +5,8 @@ from __future__ import annotations
 import os
 import re
 import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 from appswitch.linux import storage
@@ -14,11 +16,12 @@ RUNTIME = "appswitch-runc"
 PROGRAMS = (RUNTIME, "appswitch-init")
 FOLDER = "/usr/local/libexec/appswitch"
 SCOPED, FLAT = "scoped", "flat"  # container names are, or are not, qualified by project or namespace
+OUTSIDE, CONTAINERS = "outside", "containers"  # whose names come first for a plain container on the default bridge
 #: The folder in which tools/build_runtime.py puts the executables.
 BUILT = Path(__file__).with_name("bin")
 
 
-def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> dict[Path, bytes]:
+def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool, outside_first: bool) -> dict[Path, bytes]:
     """Return the files of a runtime that waits up to `wait` seconds for a switch at `control`. Raises Refusal."""
     for path in (str(folder), control, runc):
         if re.search(r'["\\]', path) or not path.isprintable():
@@ -26,7 +29,8 @@ def files(folder: Path, control: str, runc: str, wait: int, *, scoped: bool) -> 
     if not all((BUILT / name).exists() for name in PROGRAMS):
         raise Refusal("the container runtime was not built: install gcc and libc6-dev, then reinstall AppSwitch")
     _check_private(folder)
-    settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n".encode()
+    first = OUTSIDE if outside_first else CONTAINERS
+    settings = f"{control}\n{runc}\n{wait}\n{SCOPED if scoped else FLAT}\n{first}\n".encode()
     return {folder / "settings": settings} | {folder / name: (BUILT / name).read_bytes() for name in PROGRAMS}
 
 
@@ -46,6 +50,23 @@ def write(contents: dict[Path, bytes]) -> None:
     storage.write_all([_file(path, data) for path, data in contents.items()], 0o755, f".appswitch-{os.getpid()}")
 
 
+@contextmanager
+def tentatively(contents: dict[Path, bytes]) -> Iterator[None]:
+    """Write these files, and restore them if the block raises an exception. Raises OSError."""
+    old = {path: path.read_bytes() for path in contents if path.exists()}
+    new_folders = {folder for path in contents for folder in path.parents if not folder.exists()}
+    write(contents)
+    try:
+        yield
+    except BaseException:
+        write(old)
+        for path in contents.keys() - old.keys():
+            path.unlink()
+        for folder in sorted(new_folders, reverse=True):
+            folder.rmdir()
+        raise
+
+
 def _file(path: Path, data: bytes) -> storage.File:
     if not path.exists():
         return storage.File(str(path), data, 0o755 if path.name in PROGRAMS else 0o644)
@@ -56,6 +77,11 @@ def _file(path: Path, data: bytes) -> storage.File:
 def has_scoped_names(folder: Path) -> bool:
     """Return whether this installation qualifies names by project or namespace. Older ones use flat names."""
     return _read_settings(folder)[3:4] == [SCOPED]
+
+
+def has_outside_first(folder: Path) -> bool:
+    """Return whether plain containers on the default bridge resolve names as under runc. In older ones they do not."""
+    return _read_settings(folder)[4:5] == [OUTSIDE]
 
 
 def is_installed(folder: Path) -> bool:

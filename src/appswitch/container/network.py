@@ -16,7 +16,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from appswitch.launch import confine, namespace_setup
-from appswitch.linux import addresses, netlink, other_namespace, ports, routes, sock_diag
+from appswitch.linux import addresses, ethernet, netlink, other_namespace, ports, routes, sock_diag
 from appswitch.linux import netlink_frames as frames
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
@@ -27,7 +27,6 @@ _SYSCTL_FOLDERS = ("/proc/sys/net/core", "/proc/sys/net/ipv4", "/proc/sys/net/ip
 _MARKER_ALIAS = b"appswitch: native"
 _RTM_NEWLINK, _RTM_GETLINK, _IFLA_IFALIAS = 16, 18, 20
 _LOOPBACK_IFINFOMSG = struct.pack("=BxHiII", 0, 0, 1, 0, 0)
-_NETLINK_NETFILTER, _NFT_GETRULE = 12, 10 << 8 | 7
 
 
 def socket_in_namespace(pid: int) -> int:
@@ -53,6 +52,12 @@ def attachments(engine_fd: int) -> list[Attachment]:
         assigned = addresses.assigned(tentative=True)
     usable = (each for each in assigned if each.interface != "lo" and not each.link_local)
     return [Attachment(each.address, each.prefix) for each in usable]
+
+
+def interfaces(engine_fd: int) -> list[ethernet.Interface]:
+    """Return the devices in the socket's namespace that have addresses. Raises OSError."""
+    with other_namespace.of_socket(engine_fd):
+        return [each for each in ethernet.interfaces() if each.addresses]
 
 
 def gateway(engine_fd: int) -> str:
@@ -100,13 +105,18 @@ def set_up(
         for path, text in inherited.items() - _read_sysctls().items():
             with suppress(OSError):  # the setting is global, or depends on another setting
                 Path(path).write_bytes(text)
-        for name, value in sysctls.items():
-            if name.startswith("net."):
-                with suppress(FileNotFoundError):  # the setting is for one of the engine's devices
-                    Path("/proc/sys", name.replace(".", "/")).write_text(value)
+        write_sysctls(sysctls)
         program_namespace = namespace_setup.populate(plan)
         Path(ports.FIRST_UNPRIVILEGED).write_bytes(inherited[ports.FIRST_UNPRIVILEGED])
         return confine.handover(listener, program_namespace, confine.diag_sockets())
+
+
+def write_sysctls(sysctls: Mapping[str, str]) -> None:
+    """Apply the network's share of a container's sysctls to the current namespace. Raises OSError."""
+    for name, value in sysctls.items():
+        if name.startswith("net."):
+            with suppress(FileNotFoundError):  # the setting is for one of the engine's devices
+                Path("/proc/sys", name.replace(".", "/")).write_text(value)
 
 
 def _read_sysctls() -> dict[str, bytes]:
@@ -129,27 +139,8 @@ def mark_firewalled(pid: int) -> None:
         route.ask((_RTM_NEWLINK, frames.ACK, _LOOPBACK_IFINFOMSG + frames.attribute(_IFLA_IFALIAS, _MARKER_ALIAS)))
 
 
-def has_firewall(path: str, *, by_rules: bool) -> bool:
-    """Return whether the namespace at `path` is marked or, with `by_rules`, has any firewall rule. Raises OSError.
-
-    The switch's connections would bypass those rules, so its containers may be left to runc. `by_rules` detects a
-    service mesh, for example. It does not suit Docker, which adds rules of its own.
-    """
+def is_marked_firewalled(path: str) -> bool:
+    """Return whether `mark_firewalled` was called for the namespace at `path`. Raises OSError."""
     with other_namespace.of_file(path):
         [link] = netlink.query(_RTM_GETLINK, frames.REQUEST, _LOOPBACK_IFINFOMSG)
-        alias = frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0")
-        return alias == _MARKER_ALIAS or (by_rules and (_has_nftables() or _has_legacy_tables()))
-
-
-def _has_nftables() -> bool:
-    try:
-        with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, _NETLINK_NETFILTER) as sock:
-            sock.send(frames.pack(_NFT_GETRULE, frames.DUMP, bytes(4), 1))
-            return any(kind not in (frames.DONE, frames.ERROR) for kind, _, _ in frames.messages(sock.recv(1 << 16)))
-    except OSError:  # a kernel without nftables
-        return False
-
-
-def _has_legacy_tables() -> bool:
-    paths = (Path("/proc/thread-self/net", name) for name in ("ip_tables_names", "ip6_tables_names"))
-    return any(path.exists() and path.read_bytes() for path in paths)
+    return frames.attributes(link, len(_LOOPBACK_IFINFOMSG)).get(_IFLA_IFALIAS, b"").rstrip(b"\0") == _MARKER_ALIAS

@@ -1,7 +1,7 @@
-"""Lets `appswitch-init`, our helper that runs first in a container, make four calls that seccomp may forbid.
+"""Lets `appswitch-init`, our helper that runs first in a container, make five calls that seccomp may forbid.
 
 The container's program must not gain those calls. Its seccomp profile thus allows them only with MARK as their sixth
-argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all four with MARK.
+argument, which the kernel ignores. The last of the calls installs our own filter, which refuses all five with MARK.
 """
 
 from __future__ import annotations
@@ -9,12 +9,13 @@ from __future__ import annotations
 import errno
 from typing import Any
 
-from appswitch.linux.arch import MACHINE, NUMBERS
+from appswitch.linux.arch import AUDIT_ARCH, MACHINE, NUMBERS
 from appswitch.linux.bpf.classic import FilterAssembler
 
 MARK, _MARK_ARGUMENT = 0x61707377, 5
 _CALLS = {
     "unshare": 272 if MACHINE == "x86_64" else 97,
+    "setns": NUMBERS.get("setns", 0),
     "landlock_create_ruleset": 444,
     "landlock_restrict_self": 446,
     "seccomp": NUMBERS.get("seccomp", 0),
@@ -47,6 +48,8 @@ def _mark_condition(name: str, comparison: str) -> dict[str, Any]:
 def deny_marked_calls() -> bytes:
     """Return the BPF instructions that refuse the marked calls. They are prepended to the program's filter."""
     asm = FilterAssembler()
+    asm.load_arch()
+    asm.jump_equal(AUDIT_ARCH, no="check-mark")  # the profile also allows them in the 32-bit call table
     asm.load_nr()
     for number in _CALLS.values():
         asm.jump_equal(number, yes="check-mark")

@@ -15,15 +15,16 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
-from http import HTTPStatus
 from pathlib import Path
 from typing import NoReturn
 
 from appswitch.control import client
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.kubernetes import probe
 from appswitch.kubernetes.api import Api, ApiServerError
 from appswitch.kubernetes.joining import Joiner
+from appswitch.kubernetes.retry import RetryDelays
 from appswitch.kubernetes.state import GROUPS, READERS, AgentState, Report, Update, messages
 
 log = logging.getLogger("appswitch.agent")
@@ -32,18 +33,23 @@ log = logging.getLogger("appswitch.agent")
 HEARTBEAT = 1.0
 #: Seconds for which changes are collected into one report.
 _BATCH_DELAY = 0.01
-_MIN_BACKOFF, _MAX_BACKOFF = 0.25, 5.0
 
 
 class Agent:
-    """Relays changes from the API server to the switch. It creates `ready_file` after the first complete report."""
+    """Relays changes from the API server to the switch. It creates `ready_file` after the first complete report.
 
-    def __init__(self, api: Api, state: AgentState, run_dir: RunDir, ready_file: Path | None) -> None:
+    It keeps its state in `status_file`, for the kubelet's probes.
+    """
+
+    def __init__(
+        self, api: Api, state: AgentState, run_dir: RunDir, ready_file: Path | None, status_file: str | None
+    ) -> None:
         self._api, self._state, self._run_dir, self._ready_file = api, state, run_dir, ready_file
         self._updates: queue.SimpleQueue[Update | Exception] = queue.SimpleQueue()
         self._connection: client.ControlConnection | None = None
         self._sent: Report = {}
-        self._status = ""
+        self._lease_ends_at = 0.0
+        self._status, self._status_file = "", status_file
         self._warnings: set[str] = set()
 
     def run(self, joiner: Joiner | None) -> NoReturn:
@@ -63,6 +69,11 @@ class Agent:
             except SwitchError as error:
                 self._disconnect(str(error))
                 self._check_mount()
+            if self._status_file:
+                # Go by the lease, not the connection: in a rollout, two agents take that from each other.
+                is_synced = time.monotonic() < self._lease_ends_at
+                problem = (joiner and joiner.problem) if is_synced else self._status
+                probe.write_status(self._status_file, problem or "")
 
     def _start_thread(self, work: Callable[[], None]) -> None:
         """Run `work` in a thread, and pass any exception to the main thread."""
@@ -77,20 +88,16 @@ class Agent:
 
     def _follow(self, kind: str) -> None:
         """Queue the updates of one kind of object forever, retrying with backoff after errors."""
-        backoff = _MIN_BACKOFF
+        delays = RetryDelays()
         while True:
             try:
                 for update in self._api.follow(kind):
                     self._updates.put(update)
-                    # A listing alone does not show that watching works, but API groups are only ever listed.
-                    if not update.complete or kind == GROUPS:
-                        backoff = _MIN_BACKOFF
             except ApiServerError as error:
-                # Log the first failure and lasting ones. GONE only means that the objects must be listed again.
-                if backoff in (_MIN_BACKOFF, _MAX_BACKOFF) and error.status != HTTPStatus.GONE:
-                    log.warning("cannot watch %s, retrying: %s", kind, error)
-            time.sleep(backoff * random.uniform(0.5, 1))
-            backoff = min(2 * backoff, _MAX_BACKOFF)
+                delay = delays.after_failure(time.monotonic(), random.random(), error.retry_after)
+                if not error.is_version_lost:  # that only means that the objects must be listed again
+                    log.warning("cannot watch %s, retrying in %.0f s: %s", kind, delay, error)
+                time.sleep(delay)
 
     def _apply_updates(self) -> None:
         """Wait for updates until the next heartbeat is due, and apply them."""
@@ -114,7 +121,7 @@ class Agent:
         report = self._state.report()
         for message in messages(self._sent, report, lease):
             self._connection.request(message)
-        self._sent = report
+        self._sent, self._lease_ends_at = report, time.monotonic() + lease
         if self._set_status("synced: the switch handles ClusterIPs", logging.INFO) and self._ready_file:
             self._ready_file.touch()
 

@@ -14,7 +14,7 @@ import errno
 import random
 import time
 from collections.abc import Callable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import replace
 from typing import Any
 
@@ -22,7 +22,7 @@ from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, TELL, Datagram
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import is_link_local
-from appswitch.model.containers import engine_tags
+from appswitch.model.containers import detours, engine_tags
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.gateway import RESOLVER
 from appswitch.model.identity import Tags, vip_behind
@@ -46,6 +46,7 @@ from appswitch.relay.journal import first_datagram
 from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
+from appswitch.relay.multicast import Multicast
 from appswitch.relay.neighbours import Neighbours
 from appswitch.relay.offload.offload import Offload
 from appswitch.relay.packets import FourTuple, Packet, Reason
@@ -71,8 +72,16 @@ class UdpRouter:
     """The relay's UDP side: owns the flow table and all that uses it."""
 
     def __init__(
-        self, loop: EventLoop, table: Table, stats: Stats, kept: KeptSockets, virtual_range: str, run_dir: str
+        self,
+        loop: EventLoop,
+        table: Table,
+        stats: Stats,
+        kept: KeptSockets,
+        virtual_range: str,
+        run_dir: str,
+        owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
+        """`owner_for` returns the attached program in the network namespace of the program with an id."""
         self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._programs: dict[Owner, RelayProgram] = {}
         self._by_vip: dict[bytes, list[RelayProgram]] = {}
@@ -114,11 +123,28 @@ class UdpRouter:
             loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
         )
         self._bound_ports = BoundPorts(
-            loop, table, run_dir, relays, loopback, flows, self._listener_queries.ask, self._engine_ports.reconcile
+            loop,
+            table,
+            run_dir,
+            relays,
+            loopback,
+            flows,
+            self._listener_queries.ask,
+            self._engine_ports.reconcile,
+            owner_for,
         )
+        self.multicast = Multicast(routes, self._recorder, self._bound_ports, self._engine_ports)
         self._local = LocalConversations(flows, loopback, self.offload, stats, self._random)
         self._sandboxes = SandboxConversations(
-            table, flows, self._local, loopback, routes, outcomes, self._recorder, self._leave_or_refuse
+            table,
+            flows,
+            self._local,
+            loopback,
+            routes,
+            outcomes,
+            self._recorder,
+            self._leave_or_refuse,
+            self._reopen_ports,
         )
         self._remote = RemoteConversations(
             flows, relays, table, stats, outcomes, self._programs, self._programs_at, self._random, self.affinity, saved
@@ -134,6 +160,10 @@ class UdpRouter:
 
         self._watchers.callback(watcher.close)
         self._watchers.callback(self._loop.on_readable(watcher.fd, on_readable))
+
+    def _reopen_ports(self, program: RelayProgram) -> None:
+        self._engine_ports.reconcile(program, ())
+        self._bound_ports.on_retag(program)
 
     def _programs_at(self, address: bytes) -> list[RelayProgram]:
         return self._by_vip.get(vip_behind(address), [])
@@ -181,7 +211,11 @@ class UdpRouter:
         if self._table.relay("") != self._relays.endpoint:  # "" means this host
             self._table.set_relay("", self._relays.endpoint)
 
-    def attach(self, program: RelayProgram) -> None:
+    def attach(self, program: RelayProgram, predecessor: RelayProgram | None = None) -> None:
+        """Route a program's datagrams. `predecessor` has just exited, and had the same network namespace."""
+        if predecessor is not None:
+            program.explicit_cookies = predecessor.explicit_cookies
+            self.withdraw_ports(predecessor)
         if program.identity is not None:
             self._programs[program.id] = program
             self._by_vip.setdefault(program.identity.vip, []).append(program)
@@ -189,10 +223,17 @@ class UdpRouter:
                 program, self._flows.hops(program.id), self._remote, self._stats, self.offload.on_packet
             )
             self._sandboxes.attach(program)
-            self._loopback.attach(program)
+            self._loopback.attach(program, has_rules=predecessor is not None)
             self._bound_ports.attach(program)
+            self.multicast.update_groups(program)
             self.offload.attach(program)
             self._update_health(program)
+
+    def withdraw_ports(self, program: RelayProgram) -> None:
+        """Delete the rows of a program whose namespace is served as another, which lists the same ports."""
+        if rows := self._table.services(program.id, UDP):
+            with suppress(OSError):  # the disk is full; they are deleted with the program
+                self._table.delete_services(rows)
 
     def retag(self, program: RelayProgram, tags: Tags) -> None:
         if program.identity is not None:
@@ -207,6 +248,7 @@ class UdpRouter:
         """Drop all state of a program that has ended. Call this before its descriptors are closed."""
         self._bound_ports.detach(program)
         self._engine_ports.reconcile(program, ())
+        self.multicast.detach(program)
         self._loopback.detach(program)
         self._sandboxes.detach(program)
         self._receiver_queries.cancel_all(program)
@@ -391,6 +433,11 @@ class UdpRouter:
         lookup = self._routes.lookup(caller, destination, port, UDP, rows, known=known)
         if lookup.target is not None:  # an address that a container engine assigned
             return self._sandboxes.begin(program, packet, lookup, now)
+        if found := self._routes.detour(caller, lookup):
+            target, address = found[sent.source_port % len(found)]  # the same one after a restart
+            if detours.applies(self._table.sandboxes.of(program.container), target):
+                return self._sandboxes.begin_detour(program, packet, target, address, now)
+            lookup = lookup._replace(rows=[row for row in rows if self._table.sandboxes.owns(target, row)])
         decision = self._routes.decide(caller, lookup._replace(names=names) if names else lookup)
         self.outcomes.audit_decision(decision, program.id, (destination, port))
         if isinstance(decision, Reach):  # the instances that the program may use
@@ -418,9 +465,9 @@ class UdpRouter:
         return self._leave_or_refuse(program, packet, decision, now)
 
     def _leave_or_refuse(
-        self, program: RelayProgram, packet: Packet, decision: GoOutside | Deny | Refuse, now: float
+        self, program: RelayProgram, packet: Packet, decision: GoOutside | Deny | Refuse, now: float, to: bytes = b""
     ) -> Hop | None:
-        """Carry out a decision that reaches no instance: go outside, deny, or refuse."""
+        """Carry out a decision that reaches no instance: go outside (`to` another address), deny, or refuse."""
         if isinstance(decision, Deny | Refuse):
             self._recorder.rejected(program, packet, decision)
             if isinstance(decision, Deny):
@@ -430,7 +477,7 @@ class UdpRouter:
         if isinstance(decision, ByGateway):
             hop: Hop | None = self._begin_by_gateway(program, packet.four_tuple, decision, now)
         else:
-            hop = self._begin_direct(program, packet, now)
+            hop = self._begin_direct(program, packet, now, to)
         if hop is not None:
             hop.flow.parties = FlowParties(
                 program, outsider(packets.table_form(packet.destination), decision.names), packet.port
@@ -449,14 +496,14 @@ class UdpRouter:
                     return self._flows.find(server.id, sent.key(), now)
         return None
 
-    def _begin_direct(self, program: RelayProgram, packet: Packet, now: float) -> Hop | None:
+    def _begin_direct(self, program: RelayProgram, packet: Packet, now: float, to: bytes) -> Hop | None:
         """Start an outside conversation from this host. A container sends from its own bound port, if it has one."""
         if program.sandbox_id:
             self._bound_ports.catch_up(program)
-            if (hop := self._engine_ports.begin(program, packet.four_tuple, now)) is not None:
+            if not to and (hop := self._engine_ports.begin(program, packet.four_tuple, now)) is not None:
                 self._stats.add("egress")
                 return hop
-        return self._egress.begin(program, packet, now)
+        return self._egress.begin(program, packet, now, to)
 
     def _begin_by_gateway(self, program: RelayProgram, sent: FourTuple, decision: ByGateway, now: float) -> Hop:
         identity, destination = program.identity, packets.table_form(sent.destination)

@@ -132,7 +132,7 @@ class DnsQueries:
         try:
             decision = self._decide(query, self._view(asker, self._find, with_reserved=True), over_tcp=over_tcp)
             is_fallback = False  # whether the container engine's DNS is asked first, and the table only if that fails
-            if isinstance(decision, Reply) and asker is not None and asker.engine_first:
+            if isinstance(decision, Reply) and asker is not None and asker.has_engine_names:
                 override = self._decide(query, self._view(asker, self._find_override), over_tcp=over_tcp)
                 # The engine would pass a name that it does not know on to the outside.
                 is_fallback = not isinstance(override, Reply) and self._denial(asker, query) is None
@@ -248,8 +248,7 @@ class DnsQueries:
         self, query: bytes, from_table: bytes, submit: Callable[..., None], deliver: OnAnswer
     ) -> None:
         """Ask the container engine's resolver, with `from_table` as the fallback answer (see `dns.engine_first`)."""
-        sibling = engine_first.sibling(query)  # the same query for the other address family
-        answers = engine_first.CandidateAnswers(from_table, sibling is not None)
+        answers = engine_first.CandidateAnswers(from_table)
         done = False
 
         def on_result(field: str, value: bytes | bool) -> None:
@@ -265,8 +264,7 @@ class DnsQueries:
 
         timer = self._timers.call_later(engine_first.TIMEOUT, partial(on_result, "timed_out", True))
         submit(query, deliver=partial(on_result, "engine"))
-        if sibling is not None:
-            submit(sibling, deliver=partial(on_result, "sibling"))
+        submit(engine_first.sibling(query), deliver=partial(on_result, "sibling"))
 
 
 def _name_of(query: bytes) -> str:

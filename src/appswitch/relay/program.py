@@ -1,6 +1,6 @@
 """The relay's record of one program: its network device, addresses, identity and helper sockets.
 
-Each program has its own network namespace with one device, whose other end the relay reads and writes. A container also
+Each program has a network namespace with one device, whose other end the relay reads and writes. A container also
 has the namespace that its engine (Docker, Podman) made, called its sandbox. The addresses that the engine assigned
 there are its "engine addresses".
 
@@ -13,23 +13,28 @@ import errno
 import os
 import socket
 import sys
-from collections.abc import Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext, suppress
+from typing import TypeVar
 
 from appswitch.channel import messages
-from appswitch.linux import device, other_namespace
-from appswitch.linux.sockopt import SO_COOKIE
+from appswitch.launch.namespace_setup import DEVICE
+from appswitch.linux import credentials, device, ethernet, other_namespace
+from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
 from appswitch.model.containers.container import Attachment
-from appswitch.model.containers.engine_tags import isolation_reason
+from appswitch.model.containers.engine_tags import has_rules, isolation_reason
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay import batches, packets
 from appswitch.relay.conntrack import Hop
+from appswitch.relay.container_users import ContainerUsers
 from appswitch.relay.packets import FourTuple, Packet, Reason, Reassembler, packed, table_form
+
+_T = TypeVar("_T")
 
 
 class RelayProgram:
@@ -41,8 +46,10 @@ class RelayProgram:
         #: Its device's descriptor (-1 once closed), and which kind of device that is, such as "tun".
         self.fd, self.kind = message.device, message.kind
         self.identity, self.container = message.identity, message.container
-        #: Whether it is a container that uses its engine's resolv.conf, and sees its engine address as its own.
+        #: Whether it is a container that sees its engine address as its own, and uses its engine's resolv.conf.
         self.engine_first = self.container is not None and self.container.engine_first
+        self.has_engine_names = self.container is not None and self.container.has_engine_names
+        self.has_multicast = self.container is not None and self.container.has_multicast
         #: The kernel's id (cookie) of its sandbox, or 0 if it is not a container.
         self.sandbox_id = 0 if self.container is None else self.container.sandbox
         #: For DNS: the future address of each name that it waits for, and the real name of each of its aliases.
@@ -53,6 +60,8 @@ class RelayProgram:
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: For each fragmented datagram that it is sending: the conntrack entry, and the fragments so far.
         self.fragments: dict[bytes, tuple[Hop, Reassembler]] = {}
+        #: The kernel's ids of the UDP sockets that it bound to an explicit port.
+        self.explicit_cookies: set[int] = set()
         #: Whether its health check is failing.
         self.failing = False
         #: The last iteration of the event loop in which it sent packets.
@@ -75,7 +84,6 @@ class RelayProgram:
             raise
         if self.identity is not None:
             self.addresses.add(packed(self.identity.source4))  # even with an IPv6 virtual IP, it has an IPv4 address
-        self.set_attachments(() if self.container is None else self.container.attachments)
         #: The sockets at port 53 of its loopback, on which the relay answers DNS, and their kernel ids.
         self.dns_sockets = [sockets[fd] for fd in message.dns]
         self.dns_cookies = {
@@ -86,6 +94,15 @@ class RelayProgram:
         #: Netlink sockets in its own namespace, if available: to set routing rules, and to list its UDP sockets.
         self.rule_socket = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
+        #: Identifies its network namespace, which only containers share.
+        self.namespace: bytes | int = self.id
+        if self.container is not None and message.diag is not None:
+            self.namespace = sockets[message.diag].getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8)
+        #: Set while firewall rules in its sandbox may match the creator of a socket.
+        self.users: ContainerUsers | None = None
+        #: For a container, the MAC address of its device, and those of its further devices by their packed addresses.
+        self.mac, self.further_macs = b"", dict[bytes, bytes]()
+        self.set_attachments(() if self.container is None else self.container.attachments)
 
     @property
     def caller(self) -> Caller:
@@ -103,6 +120,22 @@ class RelayProgram:
         self.attachments = tuple(attachments)
         self.engine_addresses = tuple(_parse_address(each.address) for each in attachments)
         self.addresses.update(self.engine_addresses)
+        subnets = (each.subnet for each in attachments if self.has_multicast and ":" not in each.address)
+        #: The packed broadcast addresses of its networks, if it may use them.
+        self.broadcast_addresses = {each.broadcast_address.packed for each in subnets if each.num_addresses > 2}
+        if self.engine_first and self.diag is not None and device.LINK_HEADER_SIZE[self.kind]:
+            with suppress(OSError), self.own_network():  # it may have ended
+                carrier, interfaces = socket.if_nametoindex(DEVICE), ethernet.interfaces()
+                self.mac = next((each.mac for each in interfaces if each.ifindex == carrier), b"")
+                further = (each for each in interfaces if each.ifindex != carrier and each.mac)
+                self.further_macs = {_parse_address(text): each.mac for each in further for text, _ in each.addresses}
+
+    def mac_for(self, packet: bytes, start: int = 0) -> bytes:
+        """Return the MAC address for the IP packet at offset `start`, or b"" if the usual one serves."""
+        if not self.further_macs:
+            return self.mac
+        destination = packet[start + 16 : start + 20] if packet[start] >> 4 == 4 else packet[start + 24 : start + 40]
+        return self.further_macs.get(destination, self.mac)
 
     def close_sockets(self) -> None:
         diag_socket = None if self.diag is None else self.diag.socket
@@ -114,18 +147,31 @@ class RelayProgram:
         """Enter the network from which it reaches the outside: its engine's, or the host's. Raises OSError."""
         return nullcontext() if self.engine_socket is None else other_namespace.of_socket(self.engine_socket.fileno())
 
-    def write(self, packet: bytes, offload: Unfinished = FINISHED) -> bool:
+    def open_outside(self, create: Callable[[], _T], port: int = 0) -> _T:
+        """Call `create` in `outer_network`, and if firewall rules may check that, as the user of its UDP `port`."""
+        user = None if self.users is None else self.users.at(port)
+        with self.outer_network():
+            return create() if user is None else credentials.call_as(user, create)
+
+    def own_network(self) -> AbstractContextManager[None]:
+        """Enter a container's own network namespace. Raises OSError."""
+        assert self.diag is not None
+        return other_namespace.of_socket(self.diag.socket.fileno())
+
+    def write(self, packet: bytes, offload: Unfinished = FINISHED, mac: bytes = b"") -> bool:
         """Deliver a packet to the program. Return False if it is too long for the device.
 
         `offload` says what checksumming or segmentation remains. It is done here if the device cannot pass it on.
+        `mac` selects one of a container's devices. By default, the packet's destination does.
         """
         if self.fd >= 0:
+            mac = mac or self.mac_for(packet)
             try:
                 if not offload.start or device.has_vnet_header(self.kind):
-                    device.write_packet(self.fd, self.kind, packet, offload)
+                    device.write_packet(self.fd, self.kind, packet, offload, mac)
                 else:
                     for segment in batches.segment(packet, offload):
-                        device.write_packet(self.fd, self.kind, segment)
+                        device.write_packet(self.fd, self.kind, segment, mac=mac)
             except OSError as error:
                 return error.errno != errno.EMSGSIZE
         return True
@@ -197,6 +243,8 @@ class RelayProgram:
         ours, theirs = self.container, other.container
         if self.sandbox_id == other.sandbox_id:
             return True
+        if has_rules(self.identity.tags, other.identity.tags):
+            return False
         if address != self.identity.vip:  # engine addresses and a `private` loopback stay within one sandbox
             private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
             return not private and packed(address) not in self.engine_addresses

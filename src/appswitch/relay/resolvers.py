@@ -61,7 +61,7 @@ class Resolvers:
         elif chosen is None or program is None:
             self._submit(self._default_forwarder(program), query, program_id, over_tcp, deliver)
         else:
-            servers = replace(resolv_conf.parse(f"nameserver {unpack(chosen)}"), over_tcp=over_tcp)
+            servers = replace(resolv_conf.parse(f"nameserver {unpack(chosen)}"), over_tcp=over_tcp, any_size=True)
             if self._uses_gateways(program):
                 deliver = partial(self._fall_back_to_gateways, query, program_id, over_tcp, deliver)
             self._submit(self._engine_forwarder(program), query, program_id, over_tcp, deliver, servers)
@@ -97,7 +97,7 @@ class Resolvers:
 
     def _chosen_server(self, program: RelayProgram | None, server: bytes | None, over_tcp: bool) -> bytes | Deny | None:
         """Return the server that the container asked, or a denial; None unless it uses its engine's resolv.conf."""
-        if program is None or program.container is None or not program.engine_first or server is None:
+        if program is None or program.container is None or not program.has_engine_names or server is None:
             return None
         if unpack(server) in program.container.resolvers:
             return server
@@ -127,15 +127,14 @@ class Resolvers:
         if forwarder is None or old_resolvers != resolvers:
             servers = resolv_conf.parse("".join(f"nameserver {server}\n" for server in resolvers))
             # Docker's answers claim to be valid for ten minutes, but change whenever a container starts.
-            cache = Cache(entries=0) if program.engine_first or DOCKER_DNS in resolvers else None
+            cache = Cache(entries=0) if program.has_engine_names or DOCKER_DNS in resolvers else None
             attempt = partial(self._send_from_engine, program)
             forwarder = Forwarder(self._loop, self._stats, host=lambda: servers, attempt=attempt, cache=cache)
             self._container_forwarders[program.id] = resolvers, forwarder
         return forwarder
 
     def _send_from_engine(self, program: RelayProgram, send: Send, on_answer: OnResponse) -> UpstreamAttempt:
-        with program.outer_network():
-            return open_socket(self._loop, send, on_answer)
+        return program.open_outside(partial(open_socket, self._loop, send, on_answer))
 
     def forget(self, program_id: int) -> None:
         self._container_forwarders.pop(program_id, None)

@@ -1,7 +1,8 @@
 """The switch's side of a container's `create`, `start`, `exec` and `kill`, requested by native/container/runc.c.
 
 Each request runs in a short-lived fork of the supervisor, whose exit closes its descriptors. It asks the supervisor for
-an identity, as `appswitch run` does. An exec becomes one more program with the container's identity.
+an identity, as `appswitch run` does. An exec becomes one more program with the container's identity, and joins its
+network namespace, as the containers of a pod do.
 
 The *engine* is Docker, Podman or the like, and a *sandbox* the network namespace that it made. The *runtime* is runc.c,
 which the engine calls in place of runc. `init` is our helper that runs first in the container. A *native* container
@@ -25,6 +26,7 @@ from appswitch.container import (
     engine_networks,
     engines,
     files,
+    firewall,
     init,
     install,
     native,
@@ -33,6 +35,7 @@ from appswitch.container import (
     podman,
     runc,
     selinux,
+    sharing,
     spec,
 )
 from appswitch.container.facts import Facts
@@ -44,11 +47,14 @@ from appswitch.control.paths import RunDir
 from appswitch.control.requests import AttachDescriptors, Drain, RegisterProgram, ServeContainer
 from appswitch.launch import host_files
 from appswitch.launch.namespace_setup import NamespacePlan, SetupError
+from appswitch.linux import control_groups
 from appswitch.model import draining
 from appswitch.model.address import pack, unpack
+from appswitch.model.containers import detours, sandbox_changes
 from appswitch.model.containers.container import POD, Container
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
+from appswitch.switch import network_sharing, socket_mirror
 from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
 from appswitch.text import duration
@@ -83,13 +89,17 @@ class BundleNotes(NamedTuple):
         return cls(ContainerOptions(*container_options), first_fd, hosts, *more)
 
 
-def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
-    """Handle one request on the connection `fd`. `egress` is the switch's default for `--egress`."""
+def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str, guard: str) -> None:
+    """Handle one request on the connection `fd`.
+
+    `egress` is the switch's default for `--egress`. `guard` is its control group if that has the hook of
+    `linux/socket_guard.py`, or else "".
+    """
     runtime = socket.socket(fileno=fd)
     runtime.setblocking(True)
     problem, call = None, None
     try:
-        call = _RuntimeCall(runtime, run_dir, containers, egress)
+        call = _RuntimeCall(runtime, run_dir, containers, egress, guard)
         call.answer()
     except (Refusal, SwitchError, SetupError) as error:
         problem = flags_to_labels(str(error))
@@ -105,8 +115,11 @@ def serve(fd: int, run_dir: RunDir, containers: list[ProgramEntry], egress: str)
 
 
 class _RuntimeCall:
-    def __init__(self, runtime: socket.socket, run_dir: RunDir, containers: list[ProgramEntry], egress: str) -> None:
+    def __init__(
+        self, runtime: socket.socket, run_dir: RunDir, containers: list[ProgramEntry], egress: str, guard: str
+    ) -> None:
         self._runtime, self._run_dir, self._containers, self._egress = runtime, run_dir, containers, egress
+        self._guard = guard
         #: The container's config.json, once it has been read.
         self.config: Document = {}
         self._pid, _ = wire.peer_credentials(runtime)
@@ -155,7 +168,10 @@ class _RuntimeCall:
             _write(bundle / _NOTES_FILE, None)
             self._run_runc([])
             return
-        container_options = decide(facts, scoped=install.has_scoped_names(self._init.parent))
+        folder = self._init.parent
+        container_options = decide(
+            facts, scoped=install.has_scoped_names(folder), outside_first=install.has_outside_first(folder)
+        )
         config = self._join_engines_namespace(config)
         notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
         fds: list[int] = []
@@ -183,8 +199,11 @@ class _RuntimeCall:
     def _mode(self, container_options: ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
-        in_pod = facts.owner.startswith(POD)
-        firewalled = bool(path) and not on_host and network.has_firewall(path or "", by_rules=in_pod)
+        firewalled = False
+        if path and not on_host:  # a service mesh's rules need its sidecar and the pod's containers in one namespace
+            firewalled = network.is_marked_firewalled(path) or (
+                facts.owner.startswith(POD) and firewall.has_rules_at(path)
+            )
         return native.decide(container_options, config, on_host=on_host, firewalled=firewalled)
 
     def _is_host_namespace(self, namespace: str) -> bool:
@@ -221,15 +240,19 @@ class _RuntimeCall:
         described = described._replace(sandbox=sandbox, attachments=attachments, pod_uid=notes.facts.pod_uid)
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
+        container = sandbox_changes.with_detour(container, (), detours.NET_ADMIN if notes.mode.firewalled else "")
+        container = sandbox_changes.with_detour(container, (), detours.CHOSEN if notes.options.by_engine else "")
         if not leads_outside:
             request["options"].setdefault("egress", "deny")
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
             # Never use a gateway; the engine may attach an outside network later.
             request["options"]["egress"] = "allow"
+        container = container._replace(guarded=self._is_guarded(container, pid))
+        sibling = network_sharing.find_sibling(request, container, self._containers, self._egress)
         # `init` has held our end of its socket pair since `create`, as the second of `init.descriptors`.
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
             self._run_runc([])
-            registration = self._attach(to_init, config, request, container, engine)
+            registration = self._attach(to_init, config, request, container, engine, sibling)
             if notes.hosts:
                 # On a network that isolates its containers, a link can only use their own addresses.
                 linked = [] if any(attachment.isolated for attachment in attachments) else running
@@ -244,6 +267,14 @@ class _RuntimeCall:
             for warning in registration["warnings"]:
                 self._warn(pid, warning, logged=True)
             init.release(to_init)
+
+    def _is_guarded(self, container: Container, pid: int) -> bool:
+        """Return whether the switch's cgroup hook confines the container whose first process this is."""
+        if self._guard in ("", control_groups.path_of(pid)):
+            return False
+        running = [entry.container for entry in self._containers if entry.container]
+        sees_host_processes = os.path.samefile(f"/proc/{pid}/ns/pid", f"/proc/{self._pid}/ns/pid")
+        return sharing.may_use_guard(container, running, sees_host_processes=sees_host_processes)
 
     def _programs(self) -> list[ProgramEntry]:
         return [entry for entry in self._containers if entry.container and entry.container.id == self._args.container]
@@ -267,7 +298,7 @@ class _RuntimeCall:
 
     def _exec(self, config: Document) -> None:
         programs = self._programs()
-        if not programs or (container := programs[-1].container) is None:
+        if not programs or (container := programs[0].container) is None:
             raise Refusal("the switch that served this container has stopped, so it has no network: restart it")
         path = Path(self._args.process)
         process = json.loads(path.read_bytes())
@@ -277,10 +308,13 @@ class _RuntimeCall:
         fds = init.descriptors(self._init)
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
             self._run_runc(fds)
-            request, [engine] = _request_like(programs[-1]), programs[-1].fds["engine"]
-            container = container._replace(is_exec=True)
-            registration = self._attach(to_init, config | {"process": process}, request, container, engine)
+            request, [engine] = _request_like(programs[0]), programs[0].fds["engine"]
+            cause = detours.NET_ADMIN if native.may_set_rules(process) else ""
+            container = sandbox_changes.with_detour(container._replace(is_exec=True), (), cause)
+            registration = self._attach(to_init, config | {"process": process}, request, container, engine, programs[0])
             self._warn(registration["pid"], native.exec_warning(config["process"], process))
+            with suppress(OSError):  # it runs all the same, and lists no connections
+                socket_mirror.start(registration["pid"], self._run_dir.state)
             init.release(to_init)
 
     def _switch(self) -> client.ControlConnection:
@@ -289,10 +323,21 @@ class _RuntimeCall:
         return switch
 
     def _attach(
-        self, to_init: socket.socket, config: Document, request: wire.Message, container: Container, engine: int
+        self,
+        to_init: socket.socket,
+        config: Document,
+        request: wire.Message,
+        container: Container,
+        engine: int,
+        sibling: ProgramEntry | None,
     ) -> wire.Message:
-        """Register the process at `to_init`, and return the reply with its pid. `engine` is a socket in its sandbox."""
-        pid, listener = init.confine(to_init, spec.capability_masks(config["process"]), self._runtime)
+        """Register the process at `to_init`, and return the reply with its pid.
+
+        `engine` is a socket in its sandbox. It joins the network namespace of `sibling`, if it can.
+        """
+        capabilities = spec.capability_masks(config["process"])
+        shared = None if sibling is None else network_sharing.open_namespace(sibling)
+        pid, listener = init.confine(to_init, capabilities, self._runtime, shared=shared, guarded=container.guarded)
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
             register = RegisterProgram(**request, argv=argv, pid=pid, container=container)
@@ -309,9 +354,15 @@ class _RuntimeCall:
                 owns_port_53=container.owns_port_53,
                 as_engine=container.engine_first and container.private and ":" not in vip,
                 gateway=network.gateway(engine),
+                interfaces=network.interfaces(engine),
+                multicast=container.has_multicast,
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
-            setup = network.set_up(pid, listener, engine, plan, sysctls | (config["linux"].get("sysctl") or {}))
+            own_sysctls = config["linux"].get("sysctl") or {}
+            if sibling is not None and network_sharing.has_joined(pid, sibling):
+                setup = network_sharing.handover(pid, listener, sibling, {} if container.is_exec else own_sysctls)
+            else:
+                setup = network.set_up(pid, listener, engine, plan, sysctls | own_sysctls)
             counts = setup.counts | {"engine": 1}
             switch.request(AttachDescriptors(device=setup.device, fds=counts), [*setup.fds, engine])
         return registration | {"pid": pid}
@@ -339,10 +390,10 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
 def _own_files(notes: BundleNotes, config: Document, folder: str) -> tuple[BundleNotes, list[Document]]:
     """Create the files that replace the engine's. Returns the notes with their paths, and their mounts."""
     mounts = []
-    if not notes.options.engine_first:
+    if not notes.options.has_engine_names:
         notes = notes._replace(resolv_conf=f"{folder}/appswitch.resolv.conf")
         mounts.append(_own_file(config, host_files.RESOLV_CONF, notes.resolv_conf, writable=False))
-    if not notes.options.engine_first or notes.options.request["ip"]:
+    if not notes.options.has_engine_names or notes.options.request["ip"]:
         notes = notes._replace(hosts=f"{folder}/appswitch.hosts")
         mounts.append(_own_file(config, host_files.HOSTS, notes.hosts, writable=bool(notes.facts.folder)))
     return notes, mounts

@@ -46,11 +46,11 @@ def test_ps_shows_the_containers_own_process(docker: Machine) -> None:
     assert "httpd" in row["command"]
 
 
-def test_its_hostname_and_device_have_the_virtual_ip(docker: Machine) -> None:
+def test_with_keys_its_hostname_is_the_virtual_ip(docker: Machine) -> None:
     vip = docker.wait_service("web")[0]["vip"]
     own, *devices = docker.sh("docker exec web sh -c 'hostname -i; ip -4 -o address'").splitlines()
     assert own == vip
-    assert {line.split()[1] for line in devices} == {"lo", "as0"}
+    assert {line.split()[1] for line in devices} == {"lo", "eth0"}
 
 
 def test_data_is_not_trapped(docker: Machine) -> None:
@@ -75,8 +75,8 @@ def test_exec_has_the_containers_loopback_and_its_own_user_and_exit_code(docker:
 
 def test_exit_codes(docker: Machine) -> None:
     docker.sh(f"{RUN} --rm {BOX} sh -c 'exit 42'", 42)
-    assert docker.sh(f"{RUN} --rm {BOX} nosuch", 127) == "appswitch: nosuch: not found in the container"
-    assert docker.sh("docker exec web /www", 126) == "appswitch: /www: Permission denied"
+    assert "nosuch: executable file not found in $PATH" in docker.sh(f"{RUN} --rm -d {BOX} nosuch", 127)
+    assert "/www: permission denied" in docker.sh("docker exec web /www", 126)
 
 
 def test_the_program_is_process_1_and_gets_signals(docker: Machine) -> None:

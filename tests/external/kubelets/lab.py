@@ -33,7 +33,7 @@ KUBE_PROXY = (
 _MANAGER_OPTIONS = "--kubeconfig ../kubeconfig --leader-elect=false --secure-port 0 --kube-api-qps 200"
 _CONTROLLERS = (
     "deployment,replicaset,statefulset,daemonset,endpointslice,garbagecollector,namespace,serviceaccount,"
-    "nodelifecycle,root-ca-cert-publisher"
+    "nodelifecycle,root-ca-cert-publisher,resourcequota"
 )
 _CONTAINERD = f"""version = 2
 root = "/run/containerd-data"
@@ -89,9 +89,9 @@ class Lab:
     def apply(self, *objects: dict[str, Any]) -> None:
         self.kubectl("apply --validate=false -f -", json.dumps({"apiVersion": "v1", "kind": "List", "items": objects}))
 
-    def install(self) -> None:
+    def install(self, manifest: str = "") -> None:
         """As a user does it. Returns when the agents have synced and the switches are one cluster."""
-        self.kubectl(f"apply -f {MANIFEST}")
+        self.kubectl("apply -f -", manifest or MANIFEST.read_text())
         self.await_agents()
         for node in self.nodes:
             node.until(f"test $(appswitch members | grep -cw alive) = {len(self.nodes)}")

@@ -30,7 +30,7 @@ ALWAYS_PRESENT = {
         path pathsep pipe pipe2 posix_fallocate posix_spawn pread pwrite pwritev read readlink rename replace rmdir
         sched_getaffinity sched_getscheduler set_blocking set_inheritable seteuid setgroups setpriority setresgid
         setresuid setsid splice stat stat_result statvfs strerror symlink sync sysconf truncate umask uname unlink
-        urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp
+        urandom waitid waitpid waitstatus_to_exitcode write writev getpgrp tcgetpgrp ST_NOEXEC
     """,
     "resource": "RLIMIT_AS RLIMIT_CPU RLIMIT_DATA RLIMIT_FSIZE RLIMIT_NOFILE RLIM_INFINITY getrlimit setrlimit",
     "select": """
@@ -44,7 +44,8 @@ ALWAYS_PRESENT = {
     """,
     "socket": """
         AF_INET AF_INET6 AF_NETLINK AF_PACKET AF_UNIX AF_UNSPEC AI_NUMERICHOST AddressFamily CMSG_SPACE
-        IPPROTO_ICMP IPPROTO_IP
+        IPPROTO_ICMP IPPROTO_ICMPV6 IPPROTO_IGMP IPPROTO_IP IPV6_PKTINFO IPV6_RECVPKTINFO IP_ADD_MEMBERSHIP
+        IP_MULTICAST_LOOP IP_MULTICAST_TTL SO_BROADCAST
         IPPROTO_IPV6 IPPROTO_TCP IPPROTO_UDP IPV6_TCLASS IPV6_UNICAST_HOPS IPV6_V6ONLY IP_TOS IP_TTL MSG_CMSG_CLOEXEC
         MSG_CTRUNC MSG_DONTWAIT MSG_ERRQUEUE MSG_MORE MSG_NOSIGNAL MSG_OOB MSG_PEEK MSG_TRUNC MSG_WAITALL
         NETLINK_ROUTE SCM_RIGHTS SHUT_RDWR SHUT_WR SOCK_CLOEXEC SOCK_DGRAM SOCK_NONBLOCK SOCK_RAW SOCK_SEQPACKET
