@@ -248,9 +248,9 @@ class EnginePorts:
     def _admit(self, program: RelayProgram, peer: EnginePeer, port: int, key_tail: bytes, now: float) -> bool:
         """Start the conversation if policy allows it. Another container is checked by its identity."""
         client = table_form(_packed(peer.address[0]))
-        own, (identity, _, container) = self._table.sandboxes.of(program.container), program.caller
+        own, container = self._table.sandboxes.of(program.container), program.container
         sandbox = self._table.sandboxes.at(client, own)
-        is_open = container is not None and container.is_port_open(port, "udp", identity.tags)
+        is_open = container is not None and container.is_port_open(port, "udp", program.caller.identity.tags)
         if not (is_open or is_loopback(client) or comes_by_detour(sandbox, own)):
             return False
         party = outsider(client) if sandbox is None else sandbox.party(self._table.policy.access())
