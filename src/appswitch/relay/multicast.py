@@ -11,6 +11,7 @@ import socket
 import struct
 import sys
 from contextlib import ExitStack, suppress
+from functools import partial
 from pathlib import Path
 
 from appswitch.model.routing.results import Deny
@@ -82,8 +83,8 @@ class Multicast:
             self._bound_ports.serve(program, sent.source_port)  # the answers come from any address
         with ExitStack() as stack:
             if (sock := self._engine_ports.socket_at(program, sent.source_port)) is None:  # it is connected, or closed
-                with program.outer_network():
-                    sock = stack.enter_context(socket.socket(type=socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
+                create = partial(socket.socket, socket.AF_INET, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK)
+                sock = stack.enter_context(program.open_outside(create, sent.source_port))
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_BROADCAST, 1)
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_LOOP, 0)  # its own namespace has done that
             sock.setsockopt(socket.IPPROTO_IP, socket.IP_MULTICAST_TTL, packet.raw[_TTL_OFFSET])
