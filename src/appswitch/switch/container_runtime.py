@@ -199,11 +199,15 @@ class _RuntimeCall:
     def _mode(self, container_options: ContainerOptions, facts: Facts, config: Document) -> native.Mode:
         path = spec.network_path(config)
         on_host = facts.host_network or path is None or (bool(path) and self._is_host_namespace(path))
-        firewalled = False
+        firewalled, in_pod = False, facts.owner.startswith(POD)
         if path and not on_host:  # a service mesh's rules need its sidecar and the pod's containers in one namespace
-            firewalled = network.is_marked_firewalled(path) or (
-                facts.owner.startswith(POD) and firewall.has_rules_at(path)
-            )
+            firewalled = in_pod and firewall.has_rules_at(path)
+            if not firewalled and network.is_marked_firewalled(path):
+                # After a debug container has left, a restarted container belongs with its siblings.
+                may_rejoin = not native.may_set_rules(config["process"])
+                if may_rejoin and network_sharing.has_only_siblings(path, self._containers, in_pod=in_pod):
+                    return native.Mode(firewalled=True)
+                firewalled = True
         return native.decide(container_options, config, on_host=on_host, firewalled=firewalled)
 
     def _is_host_namespace(self, namespace: str) -> bool:

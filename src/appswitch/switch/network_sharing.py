@@ -7,13 +7,15 @@ namespace, so that this outlives any one of them. `container/sharing.py` decides
 from __future__ import annotations
 
 import fcntl
+import os
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
 from appswitch.container import network, sharing
 from appswitch.launch import confine
-from appswitch.linux import other_namespace
+from appswitch.linux import namespace, other_namespace, procfs
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.model.containers.container import Container
 from appswitch.switch.registry import ProgramEntry
@@ -53,3 +55,17 @@ def handover(pid: int, listener: int, sibling: ProgramEntry, sysctls: Mapping[st
     fds = {"listener": [listener], "device": device, "acceptors": acceptors, "diags": diags, "dns": dns, "route": route}
     counts = {kind: len(each) for kind, each in fds.items()}
     return confine.Handover([fd for each in fds.values() for fd in each], counts, {"kind": sibling.device})
+
+
+def has_only_siblings(path: str, running: Sequence[ProgramEntry], *, in_pod: bool) -> bool:
+    """Return whether containers run in the engine's network namespace at `path`, and none of them natively."""
+    inode = os.stat(path).st_ino
+    if not any(namespace.of_socket(entry.fds["engine"][0]) == inode for entry in running):
+        return False
+    mounts = set()
+    for pid in procfs.processes():
+        if procfs.network_namespace(pid) == inode:
+            with suppress(OSError):  # it has exited
+                mounts.add(os.stat(f"/proc/{pid}/ns/mnt").st_ino)
+    mounts.discard(os.stat("/proc/self/ns/mnt").st_ino)  # the switch's processes enter it for a moment
+    return len(mounts) <= in_pod  # a pod has a pause container
