@@ -87,3 +87,12 @@ def test_containers_of_a_released_version_keep_running(
     assert namespace(docker, "restarts") == namespace(docker, "app")
     for container, port in (("restarts", 80), ("restarts", 81), ("stays", 82)):
         assert ask(docker, container, "127.0.0.1", port) == ["127.0.0.1"] * 2
+
+
+def test_a_restarted_container_rejoins_its_siblings_once_a_debug_container_has_left(docker: Machine) -> None:
+    join = f"{RUN} --network container:main"
+    docker.sh(f"{RUN} -d --network front --name main {BOX}; {join} -d --cap-add NET_ADMIN --name debug {BOX}")
+    docker.sh(f"{join} -d --name side {BOX}")
+    assert namespace(docker, "side") == namespace(docker, "debug") != namespace(docker, "main")
+    docker.sh("docker kill debug; docker wait debug; docker restart -t 0 side")
+    assert namespace(docker, "side") == namespace(docker, "main")
