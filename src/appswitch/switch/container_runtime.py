@@ -203,8 +203,8 @@ class _RuntimeCall:
         if path and not on_host:  # a service mesh's rules need its sidecar and the pod's containers in one namespace
             firewalled = in_pod and firewall.has_rules_at(path)
             if not firewalled and network.is_marked_firewalled(path):
-                # After a debug container has left, a restarted container belongs with its siblings.
-                may_rejoin = not native.may_set_rules(config["process"])
+                # After a debug container has left without rules, a restarted container belongs with its siblings.
+                may_rejoin = not (native.may_set_rules(config["process"]) or firewall.has_rules_at(path))
                 if may_rejoin and network_sharing.has_only_siblings(path, self._containers, in_pod=in_pod):
                     return native.Mode(firewalled=True)
                 firewalled = True

@@ -36,9 +36,12 @@ def exec_probe_by_netstat(space: Namespace) -> Any:
 
 def pre_stop_hook_awaits_connections(space: Namespace) -> Any:
     drain = "count() { netstat -tn | grep -c ':80 .*ESTABLISHED'; }; echo open $(count) >/proc/1/fd/1; "
-    drain += "while count; do sleep 0.2; done; echo drained >/proc/1/fd/1; sleep 600"
+    drain += "while count; do sleep 0.2; done; echo drained >/proc/1/fd/1; "
+    drain += "until [ -e /tmp/end ]; do sleep 0.2; done"
     space.pod(
-        "web", container("probe serve 80", lifecycle={"preStop": _exec(drain)}), terminationGracePeriodSeconds=600
+        "web",
+        container("probe serve 80 & wait", lifecycle={"preStop": _exec(drain)}),
+        terminationGracePeriodSeconds=600,
     )
     space.ready()
     hold = f"until probe ask tcp {space.address('web')} 80 | grep -q 10; do sleep 0.2; done"
@@ -47,7 +50,9 @@ def pre_stop_hook_awaits_connections(space: Namespace) -> Any:
     space.kubectl("delete pod web --wait=false")
     seen = space.until("logs web | grep open")
     space.kubectl("delete pod client --grace-period 1")
-    return seen, space.until("logs web | grep drained")
+    drained = space.until("logs web | grep drained")
+    space.lab.control.attempt(f"kubectl -n {space.name} exec -q web -- touch /tmp/end")
+    return seen, drained
 
 
 def shared_process_namespace(space: Namespace) -> Any:
