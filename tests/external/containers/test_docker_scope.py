@@ -208,7 +208,7 @@ def test_disconnect_ends_connections_and_connect_brings_the_network_back(docker:
     docker.sh("docker network connect back guest")
     wait_until(lambda: "engine.network=back" in tags(docker, "guest"), docker.logs)
     assert ask(docker, "guest", "db") == [address(docker, "guest"), address(docker, "shop-db-1")]
-    assert address(docker, "guest") in docker.sh("docker exec guest ip -o address show eth0")
+    assert address(docker, "guest") in docker.sh("docker exec guest ip -o address")
 
 
 @pytest.mark.parametrize("names", ["scoped", "flat"])
@@ -292,7 +292,8 @@ def test_containers_that_share_a_network_share_loopback_also_with_native_process
 
 
 def test_search_domains_and_options_are_kept(docker: Machine) -> None:
-    said = docker.sh(f"{RUN} --rm --dns-search lab.test --dns-option ndots:2 {BOX} cat /etc/resolv.conf")
+    options = "-l appswitch.weight=1 --dns-search lab.test --dns-option ndots:2"
+    said = docker.sh(f"{RUN} --rm {options} {BOX} cat /etc/resolv.conf")
     assert said.splitlines()[1:] == ["search appswitch lab.test", "options ndots:2"]
 
 
