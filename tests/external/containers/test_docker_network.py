@@ -212,11 +212,12 @@ def test_an_engine_that_is_up_before_the_switch(engines: None) -> None:
         docker.sh("docker exec web true")
         reach = "appswitch run -- bash -c ': </dev/tcp/web/80'"
         docker.sh(f"{reach} && appswitch down --force && rm -r ${{APPSWITCH_RUN_DIR:-/run/appswitch}}.standby")
-        docker.up()
-        assert "it has no network: restart it" in docker.refusal("docker exec web true")
+        docker.up()  # cannot adopt it, so kills it, and the engine restarts it
+        docker.wait_service("web")
+        assert docker.sh("docker inspect -f '{{.RestartCount}}' web").strip() == "1"
         docker.install("docker", "--wait 80")
-        docker.sh("appswitch down")
         dockerd.stop(docker)
+        docker.until("appswitch down")
         dockerd.start(docker)
         docker.until("grep -aqs 'appswitch-run[c].*create' /proc/[0-9]*/cmdline")
         docker.up()
