@@ -45,7 +45,7 @@ void accept_arrival(Object arrivals, Object listener)
     Object row = GET(listener, row), waiter = waiter_first(listener);
     uid_t uid = (uid_t)GET_INT(row, uid);
     if (uid != core.uid)
-        checked(fchown(sock, uid, (gid_t)-1)); /* for firewall rules that match a socket's owner */
+        checked(fchown(sock, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
     count(ARRIVED_BY_CORE);
     int carrier;
     if (waiter) {

@@ -16,7 +16,7 @@ static int open_socket(const struct attempt *attempt, int family)
     int ours = own(socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
     uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
     if (uid != core.uid)
-        checked(fchown(ours, uid, (gid_t)-1)); /* for firewall rules that match a socket's owner */
+        checked(fchown(ours, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
     attempt_copy_options(attempt, ours);
     if (attempt->touched)
         PYTHON(remote_options, attempt->touched, integer(attempt->sock), integer(ours));

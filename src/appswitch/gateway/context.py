@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import _socket
 import logging
-import os
 import resource
 import socket
 from collections.abc import Callable
-from contextlib import suppress
 from glob import glob
 from typing import Any
 
@@ -16,7 +14,7 @@ import appswitch.late_import  # noqa: F401 (must come first)
 from appswitch.gateway import limits
 from appswitch.gateway.limits import Direction
 from appswitch.header.refused import HeaderRefused
-from appswitch.linux import sock_diag
+from appswitch.linux import credentials, sock_diag
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.timers import Callback
@@ -129,8 +127,5 @@ def log_rejection(reason: HeaderRefused) -> None:
 
 def outbound_socket(address: str, kind: int, uid: int | None) -> socket.socket:
     """Return a non-blocking socket, owned by `uid` if possible so that its firewall rules apply. Raises OSError."""
-    sock = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, kind | socket.SOCK_NONBLOCK)
-    if uid:
-        with suppress(OSError, OverflowError):
-            os.fchown(sock.fileno(), uid, -1)
-    return sock
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    return credentials.create_as(uid or None, lambda: socket.socket(family, kind | socket.SOCK_NONBLOCK))

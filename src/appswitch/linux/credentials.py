@@ -1,10 +1,12 @@
-"""Calls a function with another thread's effective user and groups (credentials(7))."""
+"""Calls a function as another user, or with another thread's effective user and groups (credentials(7))."""
 
 from __future__ import annotations
 
+import ctypes
 import errno
 import os
 import struct
+import sys
 import threading
 from collections.abc import Callable
 from typing import NamedTuple, TypeVar
@@ -14,7 +16,7 @@ from appswitch.linux.arch import MACHINE
 
 #: The numbers of setgroups, setresgid and setresuid. The C library's wrappers would change all threads.
 _SYSCALL_NUMBERS = {"x86_64": (116, 119, 117), "aarch64": (159, 149, 147)}
-_PR_GET_DUMPABLE, _PR_SET_DUMPABLE = 3, 4
+_PR_SET_PDEATHSIG, _PR_GET_PDEATHSIG, _PR_GET_DUMPABLE, _PR_SET_DUMPABLE = 1, 2, 3, 4
 _UNCHANGED = -1
 _T = TypeVar("_T")
 
@@ -30,6 +32,29 @@ def of_thread(tid: int) -> Credentials:
     with open(f"/proc/{tid}/status", "rb") as file:
         fields = {key: value.split() for key, _, value in (line.partition(b":") for line in file)}
     return Credentials(int(fields[b"Uid"][1]), int(fields[b"Gid"][1]), [int(word) for word in fields[b"Groups"]])
+
+
+def create_as(uid: int | None, create: Callable[[], _T]) -> _T:
+    """Call `create`, so that its new socket belongs to `uid` if this process may do that. Raises what `create` raises.
+
+    A firewall's rules by owner match the file system user ID at a socket's creation, and ignore a later fchown().
+    """
+    if uid is None or uid == os.geteuid():
+        return create()
+    death_signal, parent = ctypes.create_string_buffer(4), os.getppid()
+    libc.call("prctl", _PR_GET_PDEATHSIG, death_signal, 0, 0, 0)
+    dumpable = libc.call("prctl", _PR_GET_DUMPABLE, 0, 0, 0, 0)
+    previous = libc.call("setfsuid", uid)
+    try:
+        return create()
+    finally:
+        libc.call("setfsuid", previous)
+        if dumpable == 1:  # a change of credentials clears this flag, and the signal for the parent's death
+            libc.call("prctl", _PR_SET_DUMPABLE, 1, 0, 0, 0)
+        if number := int.from_bytes(death_signal.raw, sys.byteorder):
+            libc.call("prctl", _PR_SET_PDEATHSIG, number, 0, 0, 0)
+            if os.getppid() != parent:
+                os.kill(os.getpid(), number)
 
 
 def call_as(credentials: Credentials, function: Callable[[], _T]) -> _T:

@@ -7,7 +7,6 @@ RFC 4787, 4.1). A TFTP server that replies from another port is therefore answer
 from __future__ import annotations
 
 import errno
-import os
 import select
 import socket
 import struct
@@ -20,6 +19,7 @@ from functools import partial
 from itertools import islice
 from typing import Any
 
+from appswitch.linux import credentials
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.sockopt import IP_RECVERR, IPV6_RECVERR
 from appswitch.linux.timers import Timer
@@ -203,10 +203,8 @@ class EgressSockets:
 
 def _new_socket(v4: bool, uid: int | None) -> socket.socket:
     family = socket.AF_INET if v4 else socket.AF_INET6
-    sock = socket.socket(family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
+    sock = credentials.create_as(uid, partial(socket.socket, family, socket.SOCK_DGRAM | socket.SOCK_NONBLOCK))
     try:
-        if uid is not None and uid != os.geteuid():
-            os.fchown(sock.fileno(), uid, -1)
         if v4:
             sock.setsockopt(socket.IPPROTO_IP, IP_RECVERR, 1)
         else:

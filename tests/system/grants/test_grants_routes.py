@@ -1,6 +1,6 @@
-"""Allow lists and `domain` on the other ways out: egress gateways, and the kernel generator."""
+"""The other ways out and their rules: egress gateways, the kernel generator, and the host's firewall."""
 
-from support import released
+from support import modes, released
 from support.policies import apply, rule
 from support.program import wait_until
 from system.grants.world import DENIED, EVIL, GIT4, OPEN, UNKNOWN, world
@@ -47,3 +47,15 @@ def test_the_kernel_generator_follows_domain_rules(appswitch_command, client_on)
         assert "ok" not in api(f"reach({GIT4!r})")
         assert api("reach('git.test')") == OPEN
         assert "ok" not in api("reach('evil.test') + reach('git.test', 8)")
+
+
+def test_the_hosts_rules_by_owner_hold_under_roots_switch(appswitch_command, client_on):
+    with world(appswitch_command, mode=modes.MODES[2]) as internet:
+        host = internet[0]
+        host.up()
+        client = client_on(host)
+        rules = "".join(f"meta skuid {modes.ORDINARY.uid} {protocol} dport 8 counter; " for protocol in ("tcp", "udp"))
+        table = "table inet t { chain out { type filter hook output priority 0; %s }; }"
+        host.namespace.do("nft", "-f", "-", text=table % rules)
+        assert client(f"reach({GIT4!r}, 8)") == OPEN
+        assert "packets 0 " not in host.namespace.do("nft", "list", "table", "inet", "t")

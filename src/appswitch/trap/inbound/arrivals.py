@@ -116,7 +116,7 @@ class Arrivals:
         if core.unavailable_reason() is None and not verdict.audit:
             _cache_admission(listener, header, ring, version, address[0] if worker.table.trust.authority() else None)
         if listener.row.uid != os.geteuid():
-            os.fchown(sock.fileno(), listener.row.uid, -1)  # for firewall rules that match a socket's owner
+            os.fchown(sock.fileno(), listener.row.uid, -1)  # for `ss`, and for routing rules by user
         self.deliver(worker, listener, sock, note, header)
 
     def deliver(

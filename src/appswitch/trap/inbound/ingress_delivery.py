@@ -38,7 +38,7 @@ def deliver(
 def deliver_to(worker: Worker, row: Service, sock: _socket.socket, note: Note) -> None:
     """Deliver to one instance. Raises BlockingIOError if its queue is full, and another OSError if it is closed."""
     if row.uid != os.geteuid():
-        os.fchown(sock.fileno(), row.uid, -1)  # for firewall rules that match a socket's owner
+        os.fchown(sock.fileno(), row.uid, -1)  # for `ss`, and for routing rules by user
     listener = worker.listeners.get(row.cookie)
     if listener is not None:
         accept.deliver(worker, listener, sock.fileno(), note)

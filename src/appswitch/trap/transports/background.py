@@ -25,7 +25,7 @@ from enum import Enum, auto
 from functools import partial
 
 from appswitch.channel import messages
-from appswitch.linux import placeholder
+from appswitch.linux import credentials, placeholder
 from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer
 from appswitch.peer import handoff, tcp
@@ -63,9 +63,8 @@ class DetachedConnect(ABC):
     def new_socket(self, family: int) -> _socket.socket:
         """Return a non-blocking socket of the host's network, with the program's user and options. Raises OSError."""
         with ExitStack() as on_failure:
-            sock = on_failure.enter_context(closing(_socket.socket(family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)))
-            if self.program.identity.uid != os.geteuid():
-                os.fchown(sock.fileno(), self.program.identity.uid, -1)  # for firewall rules that match the owner
+            create = partial(_socket.socket, family, socket.SOCK_STREAM | socket.SOCK_NONBLOCK)
+            sock = on_failure.enter_context(closing(credentials.create_as(self.program.identity.uid, create)))
             copy_to_remote(self.end.options, sock)
             on_failure.pop_all()
         return sock

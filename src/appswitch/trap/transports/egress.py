@@ -52,10 +52,11 @@ def connect(attempt: Attempt, destination: bytes, port: int, flow: Flow, check: 
     with nullcontext() if program.engine is None else program.engine.entered():
         address = _address(attempt.family, destination, port)
         create = partial(_socket.socket, attempt.family, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)
-        new = credentials.call_as(credentials.of_thread(call.tid), create) if is_filtered else create()
+        if is_filtered:
+            new = credentials.call_as(credentials.of_thread(call.tid), create)
+        else:
+            new = credentials.create_as(program.identity.uid, create)
     with closing(new):
-        if program.identity.uid != os.geteuid():
-            os.fchown(new.fileno(), program.identity.uid, -1)  # for firewall rules and services that check the owner
         nonblocking = attempt.copy_settings(new)
         apply_options(new, attempt.options())
         fcntl.fcntl(new.fileno(), fcntl.F_SETFL, os.O_NONBLOCK)

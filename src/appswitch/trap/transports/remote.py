@@ -70,7 +70,7 @@ def connect_remote(attempt: Attempt, rows: Sequence[Service], note: Note) -> Non
             failed = bool(dialer.check(new))
         else:
             if program.identity.uid != os.geteuid():
-                os.fchown(new.fileno(), program.identity.uid, -1)  # for firewall rules that match a socket's owner
+                os.fchown(new.fileno(), program.identity.uid, -1)  # for `ss`, and for routing rules by user
             copy_to_remote(options, new)
             new.setsockopt(IPPROTO_TCP, _FASTOPEN_NO_COOKIE, 1)
             failed = dialer.start(new) is State.FAILED
