@@ -4,7 +4,6 @@ import os
 import socket
 import time
 from collections.abc import Iterator
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -40,7 +39,8 @@ class Bench:
         self.outlets.close(outlet)
 
     def open(self, port: int, uid: int = MYSELF.uid) -> EgressSocket:
-        program: Any = SimpleNamespace(sandbox_id=0, outer_network=nullcontext, id=1, identity=SimpleNamespace(uid=uid))
+        program: Any = SimpleNamespace(sandbox_id=0, id=1, identity=SimpleNamespace(uid=uid))
+        program.open_outside = lambda create, _port: create()
         return self.outlets.get(program, SOURCE, port)
 
     def ports(self) -> set[int]:

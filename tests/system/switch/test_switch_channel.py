@@ -19,7 +19,9 @@ def test_values_and_descriptors_arrive_under_their_names():
         "options": {"weight": 2},
         "again": False,
         "places": [PublishedSocket("::", 8080, 80)],
-        "container": Container("id", "pod", "", None, ["192.0.2.1"], 7, [Attachment("172.18.0.2", 16, "back")]),
+        "container": Container(
+            "id", "pod", "", None, ["192.0.2.1"], 7, [Attachment("172.18.0.2", 16, "back")], detours=["chosen"]
+        ),
         "acceptors": [],
         "trace": None,
     }
