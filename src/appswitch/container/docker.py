@@ -78,6 +78,7 @@ def facts(folder: Path, bundle: Path, annotations: Document) -> Facts:
         engine="docker",
         engine_dns=bool(attached - _PREDEFINED_NETWORKS),
         has_network=bool(attached - {"host", "none"}),
+        upstreams=owner_host_config.get("Dns") or (),
     )
 
 

@@ -39,3 +39,5 @@ class Facts:
     pod_uid: str = ""
     #: True if Docker or Podman connects it to a network, which may be the default bridge.
     has_network: bool = False
+    #: The servers of Docker's --dns, to which its own DNS server forwards.
+    upstreams: Sequence[str] = ()

@@ -15,6 +15,10 @@ HOST_NETWORK = (
     "a container on the host's network has no identity of its own: leave its appswitch.* labels and annotations out, "
     "or leave --network host (hostNetwork) out and publish its ports with -p"
 )
+RULES_DEFEAT_LIST = (
+    "appswitch.egress-allow cannot be enforced with CAP_NET_ADMIN, because firewall rules can redirect an allowed "
+    "connection: leave that capability and --privileged out, or use appswitch.egress-audit"
+)
 _NATIVE_WARNING = (
     "{cause}, so it runs natively and those rules hold. It has no AppSwitch name, and policy cannot restrict "
     "its own connections. To run it under AppSwitch, give it any appswitch.* label or annotation"
@@ -36,8 +40,10 @@ class Mode(NamedTuple):
 def decide(options: ContainerOptions, config: Document, *, on_host: bool, firewalled: bool) -> Mode:
     """Choose the container's mode. `firewalled` says that the namespace that it joins has a firewall.
 
-    Raises Refusal if it is on the host's network but has appswitch.* labels or annotations.
+    Raises Refusal if it could undo its allow list, or is on the host's network but is not plain.
     """
+    if options.is_confined and may_set_rules(config["process"]):
+        raise Refusal(RULES_DEFEAT_LIST)
     if on_host:
         if not options.plain:
             raise Refusal(HOST_NETWORK)
@@ -48,7 +54,7 @@ def decide(options: ContainerOptions, config: Document, *, on_host: bool, firewa
         cause = "this container shares a network namespace that has firewall rules of its own"
     else:
         return Mode()
-    if options.plain and options.scoped:
+    if options.plain and options.scoped and not options.is_confined:  # it may have inherited a list
         return Mode(native=True, firewalled=True, warning=_NATIVE_WARNING.format(cause=cause))
     return Mode(
         firewalled=True, warning=_ROUTES_WARNING.format(cause=cause) if may_set_rules(config["process"]) else ""

@@ -56,6 +56,18 @@ class ContainerOptions(NamedTuple):
 
     by_engine: bool = False  # appswitch.path=engine is set
 
+    @property
+    def is_confined(self) -> bool:
+        """Whether it has an allow list that is enforced."""
+        options = self.request["options"]
+        return bool(options.get("egress_allow")) and str(options.get("egress_audit")).strip().lower() != "true"
+
+    def with_allow_list(self, egress_allow: str, egress_audit: bool) -> ContainerOptions:
+        """Return the options with the stored allow list of another program."""
+        spec = ProgramSpec({ProgramSpec.egress_allow: [egress_allow], ProgramSpec.egress_audit: egress_audit or None})
+        listed = {key: value for key, value in spec.request()["options"].items() if value}
+        return self._replace(request=self.request | {"options": self.request["options"] | listed})
+
     def is_stop_signal(self, signal_name: str) -> bool:
         """Return whether this signal is meant to stop the container. The kubelet sends signals for no other purpose."""
         stop_signals = _signal_number("TERM"), _signal_number(self.stop_signal)

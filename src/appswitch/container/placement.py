@@ -12,9 +12,9 @@ from collections.abc import Sequence
 from typing import Any, NamedTuple
 
 from appswitch.container.options import ContainerOptions, is_name
-from appswitch.model.address import unpack
+from appswitch.model.address import is_any, is_loopback, pack, unpack
 from appswitch.model.containers import engine_tags
-from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
+from appswitch.model.containers.container import DEFAULT_BRIDGES, Attachment, Container
 from appswitch.model.identity import Identity, Refusal, check_address, check_name, check_tags
 from appswitch.model.policy import groups
 
@@ -96,6 +96,13 @@ def _name_conflict(request: dict[str, Any], container: Container, running: Runni
         if other.owner != container.owner and identity.name == name and groups.check(tags, identity.tags).allowed:
             return other
     return None
+
+
+def is_own_upstream(upstreams: Sequence[str], attachments: Sequence[Attachment]) -> bool:
+    """Return whether one of these DNS servers is at the container's loopback or at one of its engine's addresses."""
+    own = {pack(each.address) for each in attachments}
+    servers = (pack(each.partition("%")[0]) for each in upstreams)
+    return any(is_loopback(server) or is_any(server) or server in own for server in servers)
 
 
 def hostname_address(container: Container, vip: str) -> str:

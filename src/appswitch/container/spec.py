@@ -33,6 +33,11 @@ def network_path(config: Document) -> str | None:
     return str(namespaces[0].get("path") or "") if namespaces else None
 
 
+def has_own_processes(config: Document) -> bool:
+    """Return whether runc creates a PID namespace for the container."""
+    return any(item["type"] == "pid" and not item.get("path") for item in config["linux"].get("namespaces") or [])
+
+
 def with_network(config: Document, path: str) -> Document:
     """Return the configuration with another network namespace to join."""
     linux = config["linux"]

@@ -21,7 +21,7 @@ def has(tid: int, capability: int, sock: int) -> bool:
         with open(f"/proc/{tid}/status", "rb") as file:
             status = dict(line.split(b":", 1) for line in file if b":" in line)
         thread_ns = os.stat(f"/proc/{tid}/ns/user")
-        user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), NS_GET_USERNS)
+        user_ns = _owner(sock)
     except OSError:
         return False
     uid, creator_uid = int(status[b"Uid"].split()[1]), -1
@@ -37,13 +37,36 @@ def has(tid: int, capability: int, sock: int) -> bool:
 
 def is_inside(pid: int, sockets: Iterable[int]) -> bool:
     """Return whether the process is in or below the user namespace of one of these sockets. Raises OSError."""
+    owners = _owners(sockets)
+    return _descends(os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC), owners)
+
+
+def is_socket_inside(sock: int, sockets: Iterable[int]) -> bool:
+    """Like `is_inside`, for the owner of a socket's network namespace. Our own user namespace does not count."""
+    owners = _owners(sockets) - {os.stat("/proc/self/ns/user").st_ino}
+    try:
+        return _descends(_owner(sock), owners)
+    except PermissionError:  # we may inspect all that are below the `owners`
+        return False
+
+
+def _owner(sock: int) -> int:
+    """Return a descriptor of the user namespace that owns the socket's network namespace."""
+    return _step_to(fcntl.ioctl(sock, SIOCGSKNS), NS_GET_USERNS)
+
+
+def _owners(sockets: Iterable[int]) -> set[int]:
     owners = set()
     for sock in sockets:
         with suppress(PermissionError):  # we may not inspect this network namespace
-            user_ns = _step_to(fcntl.ioctl(sock, SIOCGSKNS), NS_GET_USERNS)
+            user_ns = _owner(sock)
             owners.add(os.fstat(user_ns).st_ino)
             os.close(user_ns)
-    user_ns = os.open(f"/proc/{pid}/ns/user", os.O_RDONLY | os.O_CLOEXEC)
+    return owners
+
+
+def _descends(user_ns: int, owners: set[int]) -> bool:
+    """Close this user namespace's descriptor, and return whether it or an ancestor has one of these inodes."""
     try:
         while os.fstat(user_ns).st_ino not in owners:
             user_ns = _step_to(user_ns, _NS_GET_PARENT)

@@ -33,10 +33,12 @@ def is_trusted(table: Table, asker: RelayProgram, server: bytes | None) -> bool:
     """Return whether a query to `server` goes to a resolver that the program cannot have chosen.
 
     A container may query any server, and may edit the resolv.conf that it restarts with. So of its engine's resolvers
-    only Docker's own and a Kubernetes Service count.
+    only a Kubernetes Service counts, and Docker's own unless that forwards to the container.
     """
     if asker.container is None:
         return True
+    if asker.container.is_own_upstream:
+        return False
     resolvers = asker.container.resolvers
     if asker.engine_first and server is not None and unpack(server) not in resolvers:
         return False
@@ -56,18 +58,21 @@ class DnsGrants:
         self._table, self._log_limiter = table, LogLimiter()
         self._writer: GrantWriter | None = None
         if grants.exist(table.directory):
-            self._try(lambda: self._open().keep_only(table.programs()))
+            grantees = {record.get("grantee", number) for number, record in table.programs().items()}
+            self._try(lambda: self._open().keep_only(grantees))
 
     def _open(self) -> GrantWriter:
         self._writer = self._writer or GrantWriter(self._table.grants)
         return self._writer
 
-    def grant_and_deliver(self, program: int, name: str, query: bytes, deliver: OnAnswer, answer: bytes) -> None:
+    def grant_and_deliver(
+        self, program: int, grantee: int, name: str, query: bytes, deliver: OnAnswer, answer: bytes
+    ) -> None:
         """Deliver an answer of the host's resolvers. It becomes an error if a grant that matters cannot be stored."""
         found: list[bytes] = []
         with suppress(dns.MalformedDns):
             found = addresses.of_answer(answer) if domains.is_name(name) else []
-        is_stored = not found or self._try(lambda: self._open().add(program, name, found))
+        is_stored = not found or self._try(lambda: self._open().add(grantee, name, found))
         if is_stored or not (
             has_allow_list(self._table, program) or by_name.is_named(self._table.policy.access(), name)
         ):
@@ -75,9 +80,9 @@ class DnsGrants:
         else:
             deliver(dns.error(query, dns.SERVFAIL))
 
-    def forget(self, program: int) -> None:
+    def forget(self, grantee: int) -> None:
         if (writer := self._writer) is not None:
-            self._try(lambda: writer.forget(program))
+            self._try(lambda: writer.forget(grantee))
 
     def _try(self, write: Callable[[], None]) -> bool:
         try:

@@ -166,10 +166,11 @@ class DnsQueries:
             return decision.message
         return None
 
-    def forget(self, program_id: int) -> None:
-        """Drop the grants and other state of a program that has ended."""
-        self._filter.forget(program_id)
-        self._grants.forget(program_id)
+    def forget(self, program: RelayProgram, *, is_last: bool) -> None:
+        """Drop the state of a program that has ended. The grants go with the last one of its network namespace."""
+        self._filter.forget(program.id)
+        if is_last:
+            self._grants.forget(program.grantee)
 
     def _denial(self, asker: RelayProgram, query: bytes) -> str | None:
         return self._filter.denial(asker, _name_of(query))
@@ -187,7 +188,8 @@ class DnsQueries:
         name = _name_of(query)
         if asker is not None and asker.restriction is not None:
             deliver = partial(self._record_and_deliver, asker, name, deliver)
-        granting = partial(self._grants.grant_and_deliver, program_id, name, query, deliver)
+        grantee = program_id if asker is None else asker.grantee
+        granting = partial(self._grants.grant_and_deliver, program_id, grantee, name, query, deliver)
         if asker is None or is_trusted(self._table, asker, server):
             self._resolvers.submit(query, program_id, asker, over_tcp, granting, server)
         elif needs_grant(self._table, asker, name):

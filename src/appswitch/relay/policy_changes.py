@@ -44,7 +44,7 @@ def _may_stay(table: Table, access: Access, flow: UdpFlow, names: OutsideNames) 
         server = access.party(row)
     if isinstance(client, RelayProgram) and isinstance(server, Party) and server.outside and has_domains(access):
         with suppress(OSError):  # the grants cannot be opened, so there are none
-            server = server._replace(domains=server.domains + names.find(client.id, server.address or b"").names)
+            server = server._replace(domains=server.domains + names.find(client.grantee, server.address or b"").names)
     if isinstance(client, Sandbox):  # a container's networks may have changed too
         client = table.sandboxes.get(client.id, client.host) or client
     if isinstance(server, Sandbox):

@@ -24,7 +24,7 @@ from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
 from appswitch.linux.vnet import FINISHED, Unfinished
 from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
-from appswitch.model.containers.container import Attachment
+from appswitch.model.containers.container import Attachment, grantee
 from appswitch.model.containers.engine_tags import has_rules, isolation_reason
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
@@ -57,6 +57,7 @@ class RelayProgram:
         #: How it reaches the outside (`--egress`).
         self.egress, self.by_gateway = message.egress, message.egress == "gateway"
         self.restriction = granting.restriction(message.egress_allow, message.egress_audit)
+        self.grantee = grantee(self.id, self.container)
         self.balance, self.weight, self.since = message.balance, message.weight, message.since
         #: For each fragmented datagram that it is sending: the conntrack entry, and the fragments so far.
         self.fragments: dict[bytes, tuple[Hop, Reassembler]] = {}

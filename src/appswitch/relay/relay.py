@@ -26,7 +26,7 @@ from appswitch.dns.forward import Forwarder, Stats
 from appswitch.linux import device, vnet
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.vnet import FINISHED
-from appswitch.model.address import pack, show, unpack
+from appswitch.model.address import is_link_local6, pack, show, unpack
 from appswitch.relay import dns_streams, packets
 from appswitch.relay.datagrams import UdpRouter
 from appswitch.relay.dns_filter import DnsFilter
@@ -179,7 +179,7 @@ class Relay:
             case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):
                 self._detach(ended)
                 self._resolvers.forget(program_id)
-                self._queries.forget(program_id)
+                self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
 
     def _attach(self, program: RelayProgram) -> None:
         self._resolver_file.refresh()
@@ -368,6 +368,8 @@ def _deliver_to_socket(sock: socket.socket, client: Any, answer: bytes | None) -
 
 def _is_own_server(program: RelayProgram, packet: packets.Packet) -> bool:
     """Return whether a container on its engine's network queries a DNS server at its own address."""
+    if program.is_confined and is_link_local6(packets.table_form(packet.destination)):  # it may be a neighbour's
+        return False
     return program.engine_first and program.may_send_from(packet.destination)
 
 

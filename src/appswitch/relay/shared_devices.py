@@ -22,6 +22,9 @@ class SharedDevices:
         program = self._programs.get(program_id)
         return None if program is None else self._members[program.namespace][0]
 
+    def is_in_use(self, namespace: bytes | int) -> bool:
+        return namespace in self._members
+
     def owners_last(self) -> list[RelayProgram]:
         """Return all programs, in an order in which removing them causes no succession."""
         return [program for members in self._members.values() for program in reversed(members)]

@@ -51,7 +51,7 @@ from appswitch.linux import control_groups
 from appswitch.model import draining
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers import detours, sandbox_changes
-from appswitch.model.containers.container import POD, Container
+from appswitch.model.containers.container import POD, Container, grantee
 from appswitch.model.identity import DOMAIN, Refusal, link_local
 from appswitch.model.program_spec import ProgramSpec
 from appswitch.switch import network_sharing, socket_mirror
@@ -173,6 +173,7 @@ class _RuntimeCall:
             facts, scoped=install.has_scoped_names(folder), outside_first=install.has_outside_first(folder)
         )
         config = self._join_engines_namespace(config)
+        container_options = network_sharing.inherit_list(container_options, spec.network_path(config), self._containers)
         notes = BundleNotes(container_options, first_fd, "", "", self._mode(container_options, facts, config), facts)
         fds: list[int] = []
         if not notes.mode.native:
@@ -242,6 +243,7 @@ class _RuntimeCall:
         described = Container(self._args.container, notes.options.owner, address, None, files.resolvers(resolv_conf))
         sandbox = network.sandbox_of(engine)
         described = described._replace(sandbox=sandbox, attachments=attachments, pod_uid=notes.facts.pod_uid)
+        described = described._replace(is_own_upstream=placement.is_own_upstream(notes.facts.upstreams, attachments))
         running = [(entry.identity, entry.container) for entry in self._containers if entry.container]
         request, container = placement.place(notes.options, described, running)
         container = sandbox_changes.with_detour(container, (), detours.NET_ADMIN if notes.mode.firewalled else "")
@@ -251,7 +253,9 @@ class _RuntimeCall:
         if container.plain and container.engine_first and self._egress == "allow" and "egress" in request["options"]:
             # Never use a gateway; the engine may attach an outside network later.
             request["options"]["egress"] = "allow"
-        container = container._replace(guarded=self._is_guarded(container, pid))
+        # Only Landlock keeps it from tracing others' processes, such as a pod's pause, which have no allow list.
+        needs_landlock = notes.options.is_confined and not spec.has_own_processes(config)
+        container = container._replace(guarded=not needs_landlock and self._is_guarded(container, pid))
         sibling = network_sharing.find_sibling(request, container, self._containers, self._egress)
         # `init` has held our end of its socket pair since `create`, as the second of `init.descriptors`.
         with socket.socket(fileno=init.copy_from(pid, notes.first_fd + 1)) as to_init:
@@ -308,6 +312,8 @@ class _RuntimeCall:
         process = json.loads(path.read_bytes())
         if process.get("capabilities") is None:
             process["capabilities"] = config["process"].get("capabilities")
+        if programs[0].options.is_confined and native.may_set_rules(process):
+            raise Refusal(native.RULES_DEFEAT_LIST)
         _write(path, spec.with_init(process, self._args.first_fd))
         fds = init.descriptors(self._init)
         with socket.socket(fileno=os.dup(fds[1])) as to_init:
@@ -342,6 +348,8 @@ class _RuntimeCall:
         capabilities = spec.capability_masks(config["process"])
         shared = None if sibling is None else network_sharing.open_namespace(sibling)
         pid, listener = init.confine(to_init, capabilities, self._runtime, shared=shared, guarded=container.guarded)
+        joined = sibling if sibling is not None and network_sharing.has_joined(pid, sibling) else None
+        container = container._replace(first_program=grantee(joined.number, joined.container) if joined else 0)
         argv = check_request({}, config["process"]["args"]).argv
         with self._switch() as switch:
             register = RegisterProgram(**request, argv=argv, pid=pid, container=container)
@@ -363,8 +371,8 @@ class _RuntimeCall:
             )
             sysctls = network.ipv6_sysctls(engine) if plan.as_engine and container.plain else {}
             own_sysctls = config["linux"].get("sysctl") or {}
-            if sibling is not None and network_sharing.has_joined(pid, sibling):
-                setup = network_sharing.handover(pid, listener, sibling, {} if container.is_exec else own_sysctls)
+            if joined is not None:
+                setup = network_sharing.handover(pid, listener, joined, {} if container.is_exec else own_sysctls)
             else:
                 setup = network.set_up(pid, listener, engine, plan, sysctls | own_sysctls)
             counts = setup.counts | {"engine": 1}

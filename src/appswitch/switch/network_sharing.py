@@ -14,10 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from appswitch.container import network, sharing
+from appswitch.container.options import ContainerOptions
 from appswitch.launch import confine
 from appswitch.linux import namespace, other_namespace, procfs
 from appswitch.linux.capabilities import SIOCGSKNS
 from appswitch.model.containers.container import Container
+from appswitch.switch.program_request import check_request
 from appswitch.switch.registry import ProgramEntry
 
 #: The kinds of a sibling's descriptors that a joining program gets copies of.
@@ -27,14 +29,27 @@ NEEDED = ("device", "acceptors", "dns", "route")
 def find_sibling(
     request: Mapping[str, Any], new: Container, running: Sequence[ProgramEntry], default_egress: str
 ) -> ProgramEntry | None:
-    """Return the oldest running container whose namespace the new one may join."""
-    egress = request["options"].get("egress", default_egress)
+    """Return the oldest running container whose namespace the new one may join. Raises Refusal."""
+    egress, wanted = request["options"].get("egress", default_egress), check_request(request).options
     for entry in running:
         if entry.container is None or entry.container.is_exec or entry.options.egress != egress:
+            continue
+        if (entry.options.egress_allow, entry.options.egress_audit) != (wanted.egress_allow, wanted.egress_audit):
             continue
         if sharing.may_share(request, new, entry.identity, entry.container):
             return entry
     return None
+
+
+def inherit_list(options: ContainerOptions, path: str | None, running: Sequence[ProgramEntry]) -> ContainerOptions:
+    """Give a container without keys the allow list of the one whose identity it takes, in the sandbox at `path`."""
+    if not (options.plain and path and any(entry.options.egress_allow for entry in running)):
+        return options
+    inode = os.stat(path).st_ino
+    first = next((entry for entry in running if namespace.of_socket(entry.fds["engine"][0]) == inode), None)
+    if first is None or first.container is None or first.container.in_pod or not first.options.egress_allow:
+        return options
+    return options.with_allow_list(first.options.egress_allow, first.options.egress_audit)
 
 
 def open_namespace(sibling: ProgramEntry) -> int:

@@ -164,6 +164,7 @@ class ProgramEntry:
             "worker": self.worker,
             "options": self.options.message(),
             **({"sandbox": self.container.sandbox} if self.container else {}),
+            **({"grantee": self.container.first_program} if self.container and self.container.first_program else {}),
         }
 
 

@@ -18,6 +18,7 @@ from typing import NamedTuple
 from appswitch.linux.routes import is_routed
 from appswitch.model.address import is_loopback
 from appswitch.model.containers import detours
+from appswitch.model.containers.container import grantee
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.by_name import has_domains
@@ -163,7 +164,7 @@ class Routes:
         access = access or self._table.policy.access()
         if destination.is_vip or not (caller.restriction or has_domains(access)):
             return route(caller, destination, access), None
-        found = self.names.find(caller.program, destination.address)
+        found = self.names.find(grantee(caller.program, caller.container), destination.address)
         decision = route(caller, destination._replace(names=destination.names + found.names), access)
         if isinstance(decision, GoOutside):
             dependency = found.dependency(decision.names, is_final=not (decision.unenforced or has_domains(access)))

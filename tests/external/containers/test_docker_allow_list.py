@@ -1,28 +1,64 @@
-"""A container's allow list also holds on its engine's network, and against the engine's resolver."""
+"""A container's allow list holds on its engine's network, against resolvers, and for all that share its network."""
 
 from external.containers import dockerd
 from external.containers.dockerd import RUN
 from external.containers.images import BOX
 from external.containers.machine import Machine
 
-GATEWAY, CLIENT = "10.91.0.1", "10.91.0.10"
+GATEWAY, CLIENT, SITE = "10.91.0.1", "10.91.0.10", "192.0.2.1"
+LIST = "-l appswitch.egress-allow=good.test:7"
+UDP6 = "from socket import *; c = socket(AF_INET6, SOCK_DGRAM); c.connect(('fd00:91::1', 8)); c.send(b''); c.recv(1)"
+
+
+def probe(machine: Machine, container: str, *actions: str) -> list[str]:
+    script = "; ".join(f"probe {action}" for action in actions)
+    return machine.sh(f"docker exec {container} sh -c '{script}'").splitlines()
 
 
 def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> None:
     dockerd.set_up(machine, {"dns": [GATEWAY]})
-    machine.sh("docker network create --subnet 10.91.0.0/24 shop")
+    machine.sh("docker network create --subnet 10.91.0.0/24 --ipv6 --subnet fd00:91::/64 shop")
     label = f"appswitch.egress-allow='good.test {GATEWAY}:7'"
     machine.sh(f"{RUN} -d --name client --network shop --ip {CLIENT} -l {label} {BOX}; docker cp client:/bin/probe .")
-    for server in (f"resolver {GATEWAY}", f"serve 7 {GATEWAY}", f"serve 8 {GATEWAY}"):  # this resolver knows any name
-        machine.sh(f"./probe {server} &>/dev/null &")
-    machine.until(f"ss -Hlun | grep {GATEWAY}:53 && test $(ss -Hltn src {GATEWAY} | wc -l) = 2")
+    machine.sh(f"ip address add {SITE}/32 dev lo")
+    for address in (GATEWAY, SITE):  # these resolvers know any name
+        for server in ("resolver", "serve 7", "serve 8"):
+            machine.sh(f"./probe {server} {address} &>/dev/null &")
+        machine.until(f"test $(ss -Hlntu src {address} | wc -l) = 5")
     sandbox = machine.sh("docker inspect -f '{{.NetworkSettings.SandboxKey}}' client").strip()
     port = machine.sh(f"nsenter --net={sandbox} ss -Hltn src 127.0.0.11").split()[3].partition(":")[2]
 
     actions = ["dig good.test", "dig evil.test", "dig evil.test 127.0.0.11 tcp", f"dig evil.test {GATEWAY}"]
     actions += [f"ask tcp {GATEWAY} 7", f"ask tcp {GATEWAY} 8", f"ask tcp 127.0.0.11 {port}"]
-    script = "; ".join(f"probe {action}" for action in actions)
-    *names, listed, unlisted, resolver = machine.sh(f"docker exec client sh -c '{script}'").splitlines()
+    *names, listed, unlisted, resolver = probe(machine, "client", *actions)
     assert [name == "unknown" for name in names] == [False, True, True, True]
     assert listed.startswith(CLIENT)
     assert (unlisted, resolver) == ("EACCES", "ECONNREFUSED")
+    assert "Permission denied" in machine.refusal(f'docker exec client /usr/bin/python3 -c "{UDP6}"')
+
+    # On the default bridge, the host's resolver answers. An exec's grant is the container's, and outlives that exec.
+    machine.sh(f"echo nameserver {SITE} >/etc/resolv.conf; {RUN} -d --name bridged {LIST} {BOX}")
+    actions = [f"ping {SITE}", f"ask tcp {SITE} 7", "look_up evil.test", "look_up good.test"]
+    assert probe(machine, "bridged", *actions) == ["EHOSTUNREACH", "EACCES", "unknown", SITE]
+    asked = [f"ask {protocol} {SITE} {port}" for port in (7, 8) for protocol in ("tcp", "udp")]
+    own = dockerd.address(machine, "bridged")
+    held = [f"{own} {SITE}", own, "EACCES", "EHOSTUNREACH"]
+    assert probe(machine, "bridged", *asked) == held
+
+    # A container without keys takes the list with the identity. One with another list gets a namespace of its own.
+    machine.sh(f"{RUN} -d --name plain --network container:bridged {BOX}")
+    assert probe(machine, "plain", *asked, "look_up evil.test") == [*held, "unknown"]
+    twin = f"{RUN} -d -l appswitch.name=twin"
+    machine.sh(f"{twin} --name free {BOX}")
+    machine.sh(f"{twin} --name joined --network container:free --pid container:free {LIST} {BOX}")
+    assert probe(machine, "joined", f"ask udp {SITE} 8", "look_up evil.test") == ["EHOSTUNREACH", "unknown"]
+    machine.refusal("docker exec joined readlink /proc/1/ns/net")  # whoever may read this may also trace
+    # Docker's server is usually asked before the table, and would forward the name.
+    assert probe(machine, "client", "dig twin")[0].startswith("100.")
+
+    # Docker would forward to the container's own server, which could then grant any address.
+    machine.sh(f"{RUN} -d --name serving --network shop --dns 127.0.0.1 -l {label} {BOX} probe resolver 127.0.0.1")
+    assert probe(machine, "serving", "dig good.test", f"ping {SITE}") == [SITE, SITE]
+
+    for command in (f"{RUN} --cap-add NET_ADMIN --network container:bridged {BOX}", "docker exec --privileged bridged"):
+        assert "cannot be enforced with CAP_NET_ADMIN" in machine.refusal(f"{command} true")

@@ -48,6 +48,8 @@ def test_a_program_cannot_have_the_switch_undo_its_list(internet, client_on):
     client("def ask(*words): return subprocess.run(words, capture_output=True, text=True).stderr")
     assert client(f"ask({command!r}, 'denials')") == ""
     assert "may only read from the switch" in client(f"ask({command!r}, 'up', '--upgrade')")
+    assert "may only read" in client(f"ask('unshare', '--map-current-user', '--net', {command!r}, 'up', '--upgrade')")
+    assert "may only read" not in free(f"subprocess.getoutput('{command} drain nobody')")
     assert "already" in client(f"ask({command!r}, 'run', '--', 'true')")
 
     # Only workers may say whose DNS stream this is.

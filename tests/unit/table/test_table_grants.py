@@ -2,12 +2,14 @@
 
 import contextlib
 import errno
+from functools import partial
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import dnslib
 import pytest
 
-from appswitch.dns import addresses
+from appswitch.dns import addresses, answers
 from appswitch.dns import message as dns
 from appswitch.model.address import pack
 from appswitch.model.containers.container import Container
@@ -16,7 +18,9 @@ from appswitch.model.routing import granting
 from appswitch.model.routing.results import Deny, Direct
 from appswitch.model.routing.route import Caller
 from appswitch.model.virtual_ip import DEFAULT_RANGE
+from appswitch.relay.dns_filter import DnsFilter
 from appswitch.relay.dns_grants import DnsGrants, is_trusted, needs_grant
+from appswitch.relay.dns_queries import DnsQueries
 from appswitch.table import grant_writer
 from appswitch.table.grant_writer import GrantWriter
 from appswitch.table.routes import Routes
@@ -102,6 +106,10 @@ def test_an_answer_grants_only_the_addresses_of_its_question():
     zone = "other.test 1 A 192.0.2.2\nc.test 1 A 192.0.2.1\nB.test 1 CNAME C.test.\na.test 1 CNAME b.test."
     assert addresses.of_answer(answer("A.test", zone)) == [A]
     assert addresses.of_answer(answer("a.test", "a.test 1 CNAME b.test.\nb.test 1 CNAME a.test.")) == []
+    assert addresses.of_answer(answer("a.test", "other.test 1 A 192.0.2.2\na.test 1 CH A 192.0.2.1")) == []
+    failed = bytearray(answer("a.test", "a.test 1 A 192.0.2.1"))
+    failed[3] |= dns.SERVFAIL
+    assert addresses.of_answer(bytes(failed)) == []
     looping = answer("a.test", "a.test 1 CNAME a.test.")
     with pytest.raises(dns.MalformedDns):
         addresses.of_answer(looping[:-2] + dns.pointer(len(looping) - 2))
@@ -110,23 +118,48 @@ def test_an_answer_grants_only_the_addresses_of_its_question():
 def test_an_answer_follows_its_grant_and_fails_without_it(table, monkeypatch):
     table.put_program(1, {"options": {"egress_allow": "a.test"}})
     grants, message, seen = DnsGrants(table), answer("a.test", "a.test 1 A 192.0.2.1"), []
-    grants.grant_and_deliver(1, "a.test", message, lambda _: seen.append(names(table, 1, A)), message)
+    grants.grant_and_deliver(1, 1, "a.test", message, lambda _: seen.append(names(table, 1, A)), message)
 
     def full(*_):
         raise OSError(errno.ENOSPC, "full")
 
     monkeypatch.setattr(GrantWriter, "add", full)
     for program in (1, 2):
-        grants.grant_and_deliver(program, "a.test", message, lambda reply: seen.append(dns.rcode(reply)), message)
+        grants.grant_and_deliver(
+            program, program, "a.test", message, lambda reply: seen.append(dns.rcode(reply)), message
+        )
     assert seen == [["a.test"], dns.SERVFAIL, dns.NOERROR]
 
 
+def test_a_program_with_a_list_gets_no_outside_answer_until_it_is_attached(table):
+    table.put_program(1, {"options": {"egress_allow": "a.test"}})
+    resolvers, seen = Mock(), []
+    dns_filter = DnsFilter(table, Mock(), list, is_strict=False)
+    decide = partial(answers.decide, domain="appswitch", virtual_range=DEFAULT_RANGE)
+    directory, resolver_file = Mock(**{"addresses.return_value": None}), SimpleNamespace(search=())
+    queries = DnsQueries(Mock(), directory, table, resolvers, Mock(), decide, dns_filter, resolver_file)
+    for program in (1, 2):
+        queries.resolve(bytes(dnslib.DNSRecord.question("b.test").pack()), program, None, None, False, seen.append)
+    assert [dns.rcode(each) for each in seen] == [dns.SERVFAIL]
+    assert [call.args[1] for call in resolvers.submit.call_args_list] == [2]
+
+
+def test_a_namespace_keeps_its_grants_across_a_restart_when_its_first_program_has_exited(table):
+    writer = GrantWriter(table.grants)
+    for program in (1, 2):
+        writer.add(program, "a.test", [A])
+    table.put_program(3, {"grantee": 1})
+    DnsGrants(table)
+    assert (names(table, 1, A), names(table, 2, A)) == (["a.test"], [])
+
+
 def test_a_resolver_that_a_container_may_have_chosen_grants_nothing(table):
-    def asker(resolver):
-        container = Container("id", "", "", None, [resolver])
+    def asker(resolver, **fields):
+        container = Container("id", "", "", None, [resolver], **fields)
         return SimpleNamespace(container=container, engine_first=True, restriction=granting.restriction("a.test", True))
 
     assert is_trusted(table, asker("127.0.0.11"), pack("127.0.0.11"))
     assert not is_trusted(table, asker("127.0.0.11"), A)
+    assert not is_trusted(table, asker("127.0.0.11", is_own_upstream=True), pack("127.0.0.11"))
     assert not is_trusted(table, asker("192.0.2.1"), A)
     assert [needs_grant(table, asker("192.0.2.1"), name) for name in ("a.test", "b.test")] == [True, False]

@@ -89,6 +89,10 @@ class Container(NamedTuple):
     guarded: bool = False
     #: Why it takes its engine's network, as causes of `detours.py`. `selected` and `access` can give further ones.
     detours: Sequence[str] = ()
+    #: The number of the program that created its network namespace, or 0 if that is its own program.
+    first_program: int = 0
+    #: True if Docker's DNS server forwards to a server in the container itself.
+    is_own_upstream: bool = False
 
     @classmethod
     def from_document(cls, document: Sequence[Any]) -> Container:
@@ -122,3 +126,11 @@ class Container(NamedTuple):
         """Return whether clients without an identity may use a port, given the container's current `tags`."""
         ports = self.group_ports if self.ports is None and groups(tags) else self.ports
         return ports is None or f"{port}/{protocol}" in ports
+
+
+def grantee(program: int, container: Container | None) -> int:
+    """Return the number under which a program's DNS answers are granted.
+
+    All programs of a network namespace have the same, because nothing tells which of them has sent a query.
+    """
+    return (container.first_program if container else 0) or program

@@ -106,13 +106,13 @@ def _outside(caller: Caller, to: Lookup, access: Access) -> Decision:
     verdict, ruled_name = _policy_verdict(client, to, access)
     if not verdict.allowed:
         return Deny(verdict.rule, OUTSIDE, verdict.line, outside=True, name=ruled_name or next(iter(to.names), ""))
-    if to.protocol == UDP and is_multicast(to.address):
-        return _NO_OWNER
     listed: str | Deny = ""
     if caller.restriction is not None:
         listed = granting.check(caller.restriction.allowed, to.address, to.port, to.names)
         if isinstance(listed, Deny) and not caller.restriction.audit:
             return listed
+    if to.protocol == UDP and is_multicast(to.address):  # last, as `relay.multicast` sends all that is not denied
+        return _NO_OWNER
     names = tuple(name for name in (listed, ruled_name) if name and isinstance(name, str))
     unenforced = listed if isinstance(listed, Deny) else None
     if by_engine:

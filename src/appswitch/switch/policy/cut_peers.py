@@ -20,6 +20,7 @@ from typing import Any
 
 from appswitch.control.requests import ListPrograms
 from appswitch.model.address import is_link_local, is_loopback, pack, show, unpack
+from appswitch.model.containers.container import grantee
 from appswitch.model.identity import link_local
 from appswitch.model.policy import by_name
 from appswitch.model.policy.party import Party, outsider
@@ -138,8 +139,9 @@ class PeerResolver:
         address, port = end.peer
         if end.server or not by_name.has_domains(self._access):
             return [PeerCandidate(outsider(address))]
-        peers = [PeerCandidate(outsider(address, self._names.find(end.program, address).names))]
-        if self._table.grants.has_evicted(end.program):
+        program = grantee(end.program, self._entries[end.program].container)
+        peers = [PeerCandidate(outsider(address, self._names.find(program, address).names))]
+        if self._table.grants.has_evicted(program):
             client = self._access.party(self._entries[end.program].identity)
             if server := by_name.allowed_by_name(self._access, client, address, port, TCP):
                 peers.append(PeerCandidate(server, "the name of the other address may have been forgotten"))

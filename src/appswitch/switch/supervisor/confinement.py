@@ -7,9 +7,10 @@ import socket
 from appswitch.control import requests
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ControlRequest
-from appswitch.linux import features, landlock
+from appswitch.linux import capabilities, features, landlock
 from appswitch.linux.sockopt import SO_NETNS_COOKIE
 from appswitch.linux.view import view
+from appswitch.model.containers.container import Container
 from appswitch.model.identity import Refusal
 from appswitch.switch.registry import Registry
 from appswitch.switch.supervisor.control import ControlClient
@@ -23,8 +24,10 @@ _READING = (
 )
 
 
-def check_enforceable(options: ProgramOptions) -> None:
+def check_enforceable(options: ProgramOptions, container: Container | None) -> None:
     """Raise Refusal if the program could connect past its allow list on this kernel."""
+    if container is not None and container.guarded:  # the switch's cgroup hook replaces Landlock
+        return
     if options.is_confined and (features.left_out(features.LANDLOCK) or landlock.abi() < landlock.NETWORK_ABI):
         raise Refusal(
             "--egress-allow cannot be enforced, because without Landlock a program can connect past the switch: use "
@@ -36,9 +39,11 @@ def check_request(registry: Registry, client: ControlClient, request: ControlReq
     """Raise SwitchError if a program with an allow list asks for a change, such as joining a cluster or an upgrade."""
     if isinstance(request, _READING) or (isinstance(request, requests.ManagePolicy) and request.action != "apply"):
         return
-    confined = [entry for entry in registry.entries.values() if entry.attached and entry.options.is_confined]
-    # An accepted Unix socket is in the network namespace of its client's.
-    if confined and _namespace(client.sock.fileno()) in (_namespace(entry.diags.queries) for entry in confined):
+    confined = [entry.diags.queries for entry in registry.attached() if entry.options.is_confined]
+    # An accepted Unix socket is in the network namespace of its client's. A user's program can create another, but only
+    # in or below its own user namespace.
+    fd = client.sock.fileno()
+    if confined and (_namespace(fd) in map(_namespace, confined) or capabilities.is_socket_inside(fd, confined)):
         raise SwitchError("a program with --egress-allow may only read from the switch: run this command outside of it")
 
 

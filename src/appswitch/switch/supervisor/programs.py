@@ -134,9 +134,9 @@ class Programs:
         if client.entry is not None:
             raise SwitchError("this connection already has an identity: use `appswitch run` of the same version")
         request = check_request(registration.message(), registration.argv, registration.user)
-        confinement.check_enforceable(request.options)
         uid = self._user(request, client)
         pid, container = containers.process_of(client, registration)
+        confinement.check_enforceable(request.options, container)
         if container and request.options.generator != SECCOMP:
             raise Refusal("containers can only use the seccomp generator: leave --generator out")
         if container and request.options.host_port:
