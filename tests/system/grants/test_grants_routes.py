@@ -22,6 +22,8 @@ def test_through_a_released_and_a_current_gateway(appswitch_command, public, cli
         assert listed(f"[reach('six.test'), reach('git.test', 8), reach({EVIL!r})]") == [OPEN, DENIED, DENIED]
         assert listed("reach('evil.test')") == UNKNOWN
         assert set(internet.asked) == {"git.test", "six.test"}
+        # Root's program has no user namespace by which the switch could recognize it.
+        assert "may only read" in listed(f"subprocess.getoutput('{host.command_line([])[0]} drain nobody')")
 
         released.use(gateway, appswitch_command)
         gateway.cli("up", "--upgrade")
