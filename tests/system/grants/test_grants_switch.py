@@ -93,6 +93,9 @@ def test_a_policy_allows_by_domain_and_forwards_dns_unless_told_otherwise(appswi
         host.up()
         api, other = client_on(host, name="api"), client_on(host, name="other")
         api(f"held = {BOTH.format('git.test')} + {BOTH.format('evil.test')}; [echoes(each) for each in held]")
+        api(f"named = {BOTH.format('db.site.test')}; [echoes(each) for each in named]")
+        apply(host, rule("deny", server="domain = 'db.site.test'"), "--cut")
+        assert "ok" not in api("[echoes(each) for each in named]")
         apply(host, POLICY, "--cut")
         assert api("[echoes(each) == 'ok' for each in held]") == [True, True, False, False]
         assert api(f"[reach({GIT4!r}), reach('git.test', 8), reach('evil.test')]") == [OPEN, DENIED, DENIED]
