@@ -48,6 +48,8 @@ def test_a_program_cannot_have_the_switch_undo_its_list(internet, client_on):
     client("def ask(*words): return subprocess.run(words, capture_output=True, text=True).stderr")
     assert client(f"ask({command!r}, 'denials')") == ""
     assert "may only read from the switch" in client(f"ask({command!r}, 'up', '--upgrade')")
+    assert "may only read" in client(f"ask('unshare', '--map-current-user', '--net', {command!r}, 'up', '--upgrade')")
+    assert "may only read" not in free(f"subprocess.getoutput('{command} drain nobody')")
     assert "already" in client(f"ask({command!r}, 'run', '--', 'true')")
 
     # Only workers may say whose DNS stream this is.
@@ -91,6 +93,9 @@ def test_a_policy_allows_by_domain_and_forwards_dns_unless_told_otherwise(appswi
         host.up()
         api, other = client_on(host, name="api"), client_on(host, name="other")
         api(f"held = {BOTH.format('git.test')} + {BOTH.format('evil.test')}; [echoes(each) for each in held]")
+        api(f"named = {BOTH.format('db.site.test')}; [echoes(each) for each in named]")
+        apply(host, rule("deny", server="domain = 'db.site.test'"), "--cut")
+        assert "ok" not in api("[echoes(each) for each in named]")
         apply(host, POLICY, "--cut")
         assert api("[echoes(each) == 'ok' for each in held]") == [True, True, False, False]
         assert api(f"[reach({GIT4!r}), reach('git.test', 8), reach('evil.test')]") == [OPEN, DENIED, DENIED]
