@@ -5,6 +5,7 @@ No program runs in that namespace. The worker listens there, and makes the conta
 
 from __future__ import annotations
 
+import _socket
 import os
 import socket
 from contextlib import AbstractContextManager, suppress
@@ -46,6 +47,9 @@ class EngineNetwork:
     def is_filtered(self, table: Table) -> bool:
         """Return whether the namespace may have firewall rules, which can match the creator of a socket."""
         return (sandbox := self.sandbox(table)) is not None and sandbox.detour in detours.FILTERED
+
+    def contains(self, sock: _socket.socket) -> bool:
+        return sock.getsockopt(socket.SOL_SOCKET, SO_NETNS_COOKIE, 8) == self._cookie
 
     def entered(self) -> AbstractContextManager[None]:
         return other_namespace.of_socket(self.diag.fileno())

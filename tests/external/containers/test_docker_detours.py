@@ -85,6 +85,19 @@ def test_rules_by_owner_hold_for_requests_and_replies(docker: Machine) -> None:
     wait_path(docker, "app", "direct")
 
 
+def test_a_proxy_learns_the_original_destination_of_redirected_connections(docker: Machine) -> None:
+    options = "--network front --name proxy -l appswitch.expose=15002:15001"
+    docker.sh(f"{RUN} -d {options} {BOX} probe original_destination 15001")
+    docker.wait_service("proxy")
+    rule = f"{enter(docker, 'proxy', 'engine')} iptables-nft -t nat -p tcp --dport 7 -j REDIRECT --to-ports 15001"
+    docker.sh(f"{rule} -A OUTPUT; {rule} -A PREROUTING")
+    wait_path(docker, "proxy", "engine")
+    web, proxy = address(docker, "web"), address(docker, "proxy")
+    assert docker.sh(f"docker exec proxy probe ask tcp {web} 7") == f"{web}:7"
+    assert docker.sh(f"echo | busybox nc {proxy} 7") == f"{proxy}:7"
+    assert docker.sh("echo | busybox nc 127.0.0.1 15002") == "EPERM"  # that socket is in the host's namespace
+
+
 def test_a_kill_switch_holds_at_once_with_and_without_keys(docker: Machine) -> None:
     docker.sh(f"{RUN} -d --name bridged {SERVE}")
     docker.wait_service("bridged", 2)

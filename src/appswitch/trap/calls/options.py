@@ -260,6 +260,9 @@ def _emulated_socket(
         cookie = cookie_of(sock)
         end = worker.end_of(cookie, sock) if setting else end_or_blank(worker, program, sock)
         if end is not None:
+            asks_destination = not setting and name == sockopt.SO_ORIGINAL_DST and is_netfilter(level, name)
+            if asks_destination and program.engine is not None and program.engine.contains(sock):
+                return None  # a proxy asks where a connection led before a rule in that namespace redirected it
             if end.kind in HOST_NETWORK_KINDS and (is_netfilter(level, name) or (level, name) in _BINDING):
                 raise Failure(errno.EPERM)  # these would act on the host
             if setting and (level, name) == _REUSEADDR:

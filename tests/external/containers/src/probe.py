@@ -40,6 +40,19 @@ def ask(protocol, host, port):
         print(sock.recv(100).decode().strip())
 
 
+def original_destination(port):
+    """Tell clients of TCP where they had connected to, as a transparent proxy finds it out."""
+    listener = socket.create_server(("", int(port)))
+    while True:
+        with listener.accept()[0] as sock:
+            sock.recv(100)
+            try:
+                raw = sock.getsockopt(socket.IPPROTO_IP, 80, 16)  # SO_ORIGINAL_DST
+                sock.send(f"{socket.inet_ntoa(raw[4:8])}:{int.from_bytes(raw[2:4])}".encode())
+            except OSError as error:
+                sock.send(errno.errorcode[error.errno].encode())
+
+
 def send_from(source, host, port):
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
         sock.bind((source, 0))
