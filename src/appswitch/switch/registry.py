@@ -152,7 +152,7 @@ class ProgramEntry:
 
     def record(self) -> dict[str, Any]:
         """Return the program's record for the service table."""
-        identity = self.identity
+        identity, container = self.identity, self.container
         return {
             "pid": self.pid,
             "uid": identity.uid,
@@ -163,7 +163,7 @@ class ProgramEntry:
             "since": self.since,
             "worker": self.worker,
             "options": self.options.message(),
-            **({"sandbox": self.container.sandbox} if self.container else {}),
+            **({"sandbox": container.sandbox, "container": container.id, "pod": container.in_pod} if container else {}),
         }
 
 

@@ -22,11 +22,13 @@ from appswitch.control.paths import RunDir
 from appswitch.linux import procfs, program_cgroup, storage
 
 #: One program: the `_SAVED_FIELDS`, its network namespace (`net`), and the clock tick when it was recorded (`until`).
-#: A container's row also has `sandbox`, and `killed` once a switch has killed it.
+#: A container's row also has the `_CONTAINER_FIELDS`, and `killed` once a switch has killed it.
 Row = dict[str, Any]
 
 #: The fields of a program's record that are saved.
-_SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since", "sandbox")
+_SAVED_FIELDS = ("pid", "uid", "name", "vip", "tags", "argv", "since")
+#: Its engine's network namespace, its ID, and whether it is in a pod. Released versions lack some of them.
+_CONTAINER_FIELDS = ("sandbox", "container", "pod")
 _BOOT_ID = "/proc/sys/kernel/random/boot_id"
 REMEDY = "runs without network, because its switch has stopped: restart it"
 
@@ -48,6 +50,8 @@ def running(run_dir: RunDir) -> list[Row]:
     survivors = []
     for row in saved:
         start_times = {pid: start for pid, start in namespaces.get(row["net"], {}).items() if start <= row["until"]}
+        if "container" in row and row["pid"] not in start_times:
+            continue  # the processes are those of other containers in its namespace
         if start_times and _has_address(next(iter(start_times)), row["vip"]):
             pid = row["pid"] if row["pid"] in start_times else min(start_times, key=lambda pid: start_times[pid])
             survivors.append(row | {"pid": pid})
@@ -59,22 +63,44 @@ def forget(run_dir: RunDir, namespaces: set[int]) -> None:
     _write(run_dir, [row for row in _read(run_dir) if row["net"] not in namespaces])
 
 
-def kill_containers(run_dir: RunDir, adopted: Collection[int]) -> list[Row]:
-    """Kill the recorded containers, except those in the `adopted` network namespaces. Return their rows.
-
-    SIGKILL makes the exit a failure. After SIGTERM, an engine could take the container's work for complete.
-    """
+def give_up_containers(run_dir: RunDir, adopted: Collection[int]) -> list[Row]:
+    """Mark the containers outside the `adopted` network namespaces as killed. Return their rows, for `kill`."""
     rows = [row for row in running(run_dir) if row["net"] not in adopted]
     if not (containers := [row for row in rows if "sandbox" in row]):
         return []
-    namespaces = _namespaces()
     for row in containers:
-        for pid in namespaces.get(row["net"], ()):
-            _kill(pid, row["net"])
-        row["killed"] = True
+        row.update(killed=True, until=_current_tick())
     with suppress(OSError):
         _write(run_dir, rows)
     return containers
+
+
+def joiners(containers: Iterable[Row]) -> dict[str, list[Row]]:
+    """Return the containers that have joined another's network, by the ID of that one, which is the oldest there.
+
+    Docker gives up on a container if it tries to restart it while that one is down. A pod keeps its network meanwhile.
+    """
+    owners: dict[int, str] = {}
+    joined: dict[str, list[Row]] = {}
+    for row in sorted(containers, key=lambda row: row["since"]):
+        if "container" in row and not row["pod"]:
+            owner = owners.setdefault(row["sandbox"], row["container"])
+            if owner != row["container"]:
+                joined.setdefault(owner, []).append(row)
+    return joined
+
+
+def kill(containers: Iterable[Row], spare: Iterable[Row] = ()) -> None:
+    """Kill the processes in these containers' namespaces. In a namespace of `spare`, kill only each one's first.
+
+    SIGKILL makes the exit a failure. After SIGTERM, an engine could take the container's work for complete.
+    """
+    namespaces, shared = _namespaces(), {row["net"] for row in spare}
+    for row in containers:
+        for pid, start in namespaces.get(row["net"], {}).items():
+            # A later process may be in a new namespace that has got the same number.
+            if start <= row["until"] and (pid == row["pid"] or row["net"] not in shared):
+                _kill(pid, row["net"])
 
 
 def _kill(pid: int, net: int) -> None:
@@ -104,26 +130,38 @@ def match(
 ) -> list[Row]:
     """Return the records of running programs, each with its namespace (`net`) and the current clock tick (`until`).
 
-    `namespaces` maps each namespace to {pid: start time}; those in `taken` are skipped. Programs may share an address.
+    `namespaces` maps each namespace to {pid: start time}; those in `taken` are skipped. Programs may share an address,
+    and containers a namespace. An exec has the ID of its container, and is left out.
     """
-    now = time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK")
+    now = _current_tick()
     free = {net: pids for net, pids in namespaces.items() if net not in taken}
-    unmatched, matched = list(records), []
+    unmatched, matched = sorted(records, key=lambda record: record["since"]), []
+    containers: set[str] = set()
+    shared: dict[int, dict[int, int]] = {}
     for any_process in (False, True):  # programs whose first process still runs are matched first
         for record in unmatched.copy():
             if any_process and "sandbox" in record:
                 continue  # a container ends with its first process, and a wrong match would kill another program
-            for net, pids in free.items():
+            if record.get("container") in containers:
+                continue
+            for net, pids in (free | shared if "container" in record else free).items():
                 if (any_process or record["pid"] in pids) and has_address(next(iter(pids)), record["vip"]):
-                    del free[net]
+                    free.pop(net, None)
+                    if "container" in record:
+                        containers.add(record["container"])
+                        shared[net] = pids
                     unmatched.remove(record)
                     matched.append(_saved(record) | {"net": net, "until": now})
                     break
     return matched
 
 
+def _current_tick() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME) * os.sysconf("SC_CLK_TCK")
+
+
 def _saved(record: Row) -> Row:
-    return {key: record[key] for key in _SAVED_FIELDS if key != "sandbox" or key in record}
+    return {key: record[key] for key in (*_SAVED_FIELDS, *(key for key in _CONTAINER_FIELDS if key in record))}
 
 
 def _records(run_dir: RunDir) -> list[Row]:

@@ -5,23 +5,26 @@ from external.containers.images import BOX
 from external.containers.machine import Machine
 
 SERVER = f"--runtime appswitch --stop-signal KILL {BOX} sh -c 'echo up >/tmp/index.html; httpd -f -h /tmp'"
-STATES = "docker inspect -f '{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}' web once plain"
+STATES = "docker inspect -f '{{.State.Status}} {{.State.ExitCode}} {{.RestartCount}}' web side once plain"
 
 
 def test_only_containers_that_cannot_be_adopted_are_killed(docker: Machine) -> None:
     docker.sh(f"{PLAIN} -d --name web --restart on-failure -p 8080:80 {SERVER}")
     docker.sh(f"{PLAIN} -d --name once {SERVER}; {PLAIN} -d --name plain --runtime runc {BOX}")
+    docker.sh(f"{PLAIN} -d --name side --restart always --network container:web --runtime appswitch {BOX}")
     docker.sh("appswitch run --name program -- sh -c 'echo $$ >program.pid; exec sleep inf' &>/dev/null &")
     docker.until("test -s program.pid && curl -fsm2 localhost:8080")
 
-    assert "adopted programs of an earlier switch (3)" in docker.sh("appswitch down --force; appswitch up")
+    assert "adopted programs of an earlier switch (4)" in docker.sh("appswitch down --force; appswitch up")
     docker.until("curl -fsm2 localhost:8080")
-    assert docker.sh(STATES).splitlines() == ["running 0 0"] * 3
+    assert docker.sh(STATES).splitlines() == ["running 0 0"] * 4
 
     pids = " ".join(str(process["pid"]) for process in docker.ask("status")["processes"])
     said = docker.sh(f"kill -STOP {pids} || true; kill -KILL {pids} || true; flock run/*lock true; appswitch up")
-    assert "killed containers that had lost their network (2)" in said
+    assert "killed containers that had lost their network (3)" in said
     assert "adopted" not in said
     docker.until(f"curl -fsm2 localhost:8080 && {STATES} | grep exited")
-    assert docker.sh(STATES).splitlines() == ["running 0 1", "exited 137 0", "running 0 0"]
+    docker.until("docker inspect -f '{{.State.Status}} {{.RestartCount}}' side | grep -E 'exited|running 1'")
+    assert docker.sh(STATES).splitlines() == ["running 0 1", "running 0 1", "exited 137 0", "running 0 0"]
+    assert docker.sh("docker exec side wget -qO- localhost") == "up"
     assert [row["name"] for row in docker.ask("status")["unserved"]] == ["program"]

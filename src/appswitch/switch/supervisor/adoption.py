@@ -28,6 +28,7 @@ from appswitch.switch.settings.effective import Settings
 from appswitch.switch.standby import process
 from appswitch.switch.standby.directory import StandbyDirectory
 from appswitch.switch.standby.snapshot import Snapshot, running
+from appswitch.switch.supervisor import lost_containers
 from appswitch.switch.supervisor.context import SupervisorContext
 from appswitch.switch.supervisor.descriptors import close_all
 from appswitch.switch.supervisor.programs import Programs
@@ -106,8 +107,7 @@ def adopt_programs(context: SupervisorContext, programs: Programs, settings: Set
     else:
         if snapshot is not None:
             adopted = _register(context, programs, snapshot, settings)
-    for row in unserved_programs.kill_containers(context.run_dir, adopted):
-        log.warning("killed the container %s (process %d), which had lost its network", row["name"], row["pid"])
+    lost_containers.kill(context, unserved_programs.give_up_containers(context.run_dir, adopted))
     for row in unserved_programs.running(context.run_dir):
         log.warning("process %d (%s) %s", row["pid"], " ".join(row["argv"])[:200], unserved_programs.REMEDY)
 
