@@ -45,8 +45,8 @@ log = logging.getLogger("appswitch.relay")
 
 class BoundPorts:
     """`on_query` receives workers' queries about TCP listeners, which use the same socket, and a function that sends
-    the answer. `on_ports` receives a program and all the sockets on which it serves. `owner_for` returns the
-    attached program in the network namespace of the program with an id.
+    the answer. `on_ports` receives a program, all the sockets on which it serves, and those that it has bound and then
+    connected. `owner_for` returns the attached program in the network namespace of the program with an id.
     """
 
     def __init__(
@@ -58,7 +58,7 @@ class BoundPorts:
         loopback: Loopback,
         flows: FlowTable,
         on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None],
-        on_ports: Callable[[RelayProgram, list[Socket]], None],
+        on_ports: Callable[[RelayProgram, list[Socket], list[Socket]], None],
         owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
         self._loop, self._table, self._relays, self._loopback, self._flows = loop, table, relays, loopback, flows
@@ -187,15 +187,17 @@ class BoundPorts:
         explicit = program.explicit_cookies
         explicit.intersection_update(sock.cookie for sock in sockets)
         wanted: dict[tuple[bytes, int], UdpSocket] = {}
-        explicit_sockets, served = [], []
+        explicit_sockets, served, connected = [], [], []
         for sock in sorted(sockets):
             if sock.cookie in explicit or sock.port not in _EPHEMERAL:
                 address = table_form(sock.address)
                 explicit_sockets.append(Socket(address, sock.port, sock.dual))
-                if not sock.connected and sock.cookie not in program.dns_cookies:
+                if sock.connected:
+                    connected.append(explicit_sockets[-1])
+                elif sock.cookie not in program.dns_cookies:
                     served.append(explicit_sockets[-1])
                     wanted.setdefault((address, sock.port), sock)
-        self._on_ports(program, served)
+        self._on_ports(program, served, connected)
         needs_watch = self._loopback.set_bound(program, explicit_sockets)
         if len(wanted) > MAX_ROWS:
             log.warning("%s has %d UDP ports bound: only %d are announced", program.name, len(wanted), MAX_ROWS)

@@ -107,8 +107,11 @@ class EnginePorts:
     def __post_init__(self) -> None:
         self._loopback_clients = LoopbackClients(self._loop)
 
-    def reconcile(self, program: RelayProgram, served: Collection[Socket]) -> None:
-        """Open and close sockets to match the ports that the program has bound now."""
+    def reconcile(self, program: RelayProgram, served: Collection[Socket], connected: Collection[Socket] = ()) -> None:
+        """Open and close sockets to match the ports that the program has bound now.
+
+        A `connected` socket opens no port, but keeps one open, because a server may connect to its first client.
+        """
         if program.container is None or program.engine_socket is None or program.identity is None:
             return
         tags = program.identity.tags
@@ -118,6 +121,11 @@ class EnginePorts:
             return container.is_port_open(port, "udp", tags) or bool(own and own.open_to_members)
 
         wanted = bindings(served, is_open, ipv6=any(len(each) == 16 for each in program.engine_addresses))
+        # Connecting sets a socket's address, so only the port tells which bindings it had.
+        for binding in {(address, sock.port) for sock in connected for address in (_ANY4, _ANY6)} - set(wanted):
+            was_open = binding in self._sockets.get(program, ()) or self._kept.is_inherited(_key(program, binding))
+            if was_open and is_open(binding[1]):
+                wanted.append(binding)
         if len(wanted) > (limit := min(_MAX_SOCKETS, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)):
             log.warning("%s has too many UDP ports: only the lowest %d are open at its address", program.name, limit)
             del wanted[limit:]

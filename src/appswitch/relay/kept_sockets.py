@@ -50,6 +50,9 @@ class KeptSockets:
         self._inherited[key] = fds
         self._kept.add(key)
 
+    def is_inherited(self, key: str) -> bool:
+        return key in self._inherited
+
     def take(self, key: str) -> list[int]:
         """Return the previous process's descriptors with this key, if any. They stay kept."""
         return self._inherited.pop(key, [])

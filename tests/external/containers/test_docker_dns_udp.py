@@ -151,6 +151,18 @@ def test_a_server_answers_from_the_address_that_was_asked(docker: Machine) -> No
         assert said.partition(":")[2] == f"70 {asked}"
 
 
+def test_a_server_that_connects_its_socket_keeps_its_client(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --name single --network shop --ip 10.91.0.20 {BOX} probe mirror_for_one 7 8")
+    ask = "timeout 20 ./probe gossip 7000 10.91.0.20 7"
+    docker.wait_service("single")
+    assert docker.sh(ask) == "asked 10.91.0.20"
+    wait_until(lambda: [row["port"] for row in docker.ask("services") if row["name"] == "single"] == [8], docker.logs)
+    assert docker.sh(ask) == "asked 10.91.0.20"
+    docker.sh("appswitch up --upgrade")
+    assert docker.sh(ask) == "asked 10.91.0.20"
+    docker.sh("docker rm -f single")
+
+
 def test_groups_hold_at_the_engines_address(docker: Machine) -> None:
     assert hosts(probe(docker, "left", f"ask udp {RIGHT} 7", f"ask udp {DB} 7")) == [LEFT, "EHOSTUNREACH"]
     assert probe(docker, "client", f"ask udp {RIGHT} 7") == ["EHOSTUNREACH"]

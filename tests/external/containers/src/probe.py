@@ -68,6 +68,17 @@ def mirror(port, address="0.0.0.0"):
             sock.sendto(f"{peer[0]}:{peer[1]}".encode(), peer)
 
 
+def mirror_for_one(port, further_port):
+    """Connect to the first client of UDP and echo its datagrams, as iperf3 and netcat do. Then bind a further port."""
+    with socket.socket(type=socket.SOCK_DGRAM) as sock, socket.socket(type=socket.SOCK_DGRAM) as further:
+        sock.bind(("", int(port)))
+        sock.connect(sock.recvfrom(100, socket.MSG_PEEK)[1])
+        sock.send(sock.recv(100))
+        further.bind(("", int(further_port)))
+        while True:
+            sock.send(sock.recv(100))
+
+
 def gossip(own_port, host, port, source=""):
     """Ask from a bound socket that is not connected. Print the answer, and where it came from."""
     with socket.socket(type=socket.SOCK_DGRAM) as sock:
