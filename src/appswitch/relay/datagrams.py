@@ -162,7 +162,7 @@ class UdpRouter:
         self._watchers.callback(self._loop.on_readable(watcher.fd, on_readable))
 
     def _reopen_ports(self, program: RelayProgram) -> None:
-        self._engine_ports.reconcile(program, ())
+        self._engine_ports.reopen(program)
         self._bound_ports.on_retag(program)
 
     def _programs_at(self, address: bytes) -> list[RelayProgram]:

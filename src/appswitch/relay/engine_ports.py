@@ -129,6 +129,15 @@ class EnginePorts:
         if len(wanted) > (limit := min(_MAX_SOCKETS, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 4)):
             log.warning("%s has too many UDP ports: only the lowest %d are open at its address", program.name, limit)
             del wanted[limit:]
+        self._set_bindings(program, wanted)
+
+    def reopen(self, program: RelayProgram) -> None:
+        """Replace the program's sockets with new ones at the same ports."""
+        wanted = list(self._sockets.get(program, ()))
+        self._set_bindings(program, [])
+        self._set_bindings(program, wanted)
+
+    def _set_bindings(self, program: RelayProgram, wanted: list[Binding]) -> None:
         sockets = self._sockets.pop(program, {})
         if unwanted := sockets.keys() - wanted:
             self._loopback_clients.detach(program)

@@ -160,6 +160,9 @@ def test_a_server_that_connects_its_socket_keeps_its_client(docker: Machine) -> 
     assert docker.sh(ask) == "asked 10.91.0.20"
     docker.sh("appswitch up --upgrade")
     assert docker.sh(ask) == "asked 10.91.0.20"
+    docker.sh("nsenter -n -t $(docker inspect -f {{.State.Pid}} single) iptables-nft -A OUTPUT -p tcp -j REJECT")
+    docker.until("appswitch inspect single | grep 'firewall rules'")
+    docker.until("timeout 2 ./probe gossip 7000 10.91.0.20 7 | grep asked")
     docker.sh("docker rm -f single")
 
 
