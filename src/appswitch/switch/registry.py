@@ -152,7 +152,7 @@ class ProgramEntry:
 
     def record(self) -> dict[str, Any]:
         """Return the program's record for the service table."""
-        identity = self.identity
+        identity, container = self.identity, self.container
         return {
             "pid": self.pid,
             "uid": identity.uid,
@@ -163,8 +163,8 @@ class ProgramEntry:
             "since": self.since,
             "worker": self.worker,
             "options": self.options.message(),
-            **({"sandbox": self.container.sandbox} if self.container else {}),
-            **({"grantee": self.container.first_program} if self.container and self.container.first_program else {}),
+            **({"sandbox": container.sandbox, "container": container.id, "pod": container.in_pod} if container else {}),
+            **({"grantee": container.first_program} if container and container.first_program else {}),
         }
 
 
