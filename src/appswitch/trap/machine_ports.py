@@ -51,7 +51,8 @@ class MachinePorts:
         if found.cookie not in self._holders:
             if len(self._holders) >= _MAX_CACHED_LISTENERS:
                 self._holders.clear()
-            is_ours = found.uid == os.geteuid() and _is_held_by_switch(found.inode)
+            # Root's switch also holds sockets of other users, such as the backstop of a kernel generator's listener.
+            is_ours = os.geteuid() in (0, found.uid) and _is_held_by_switch(found.inode)
             is_ours = is_ours or self._is_kernel_listener(found.inode)
             self._holders[found.cookie] = SWITCH if is_ours else MACHINE
         return self._holders[found.cookie]

@@ -235,14 +235,16 @@ def test_a_released_switch_refuses_them_and_its_upgrade_keeps_bound_ports(appswi
 def test_a_listener_of_the_kernel_generator_is_not_the_machines(folder_on, roots_host, python):
     need_hooks()
     folder_on(roots_host, "empty")  # installs part.py
-    # The worker's copy of a listener identifies only those of the switch's own user.
     serve = ["setpriv", "--reuid", "65534", python, "-S", roots_host.base / "part.py", "serve", "0.0.0.0:8000"]
     server = roots_host.run(serve, name="k", options=KERNEL, env={"EVENTS": os.devnull}, user=modes.MYSELF)
     roots_host.wait_service("k")
     listeners = roots_host.namespace.do("ss", "-Hltnp").splitlines()
     (port,) = {int(line.split()[3].rpartition(":")[2]) for line in listeners if f"pid={server.pid}," in line}
-    assert ask(roots_host, python, f"127.0.0.1:{port}", options=["--host-port", "all"]) == [REFUSED]
-    assert "leads to a program under AppSwitch" in last_flow(roots_host, port)["rule"]
+    # The listener shares its port with the worker's backstop, and a hash of the address chooses between them.
+    targets = [f"127.0.0.{number}:{port}" for number in range(1, 17)]
+    assert ask(roots_host, python, *targets, options=["--host-port", "all"]) == [REFUSED] * len(targets)
+    rules = [row["rule"] for row in roots_host.cli("flows", "-o", "json") if row["port"] == port]
+    assert {"leads to a program under AppSwitch" in text for text in rules} == {True}
 
 
 def test_no_port_of_a_cluster_member_is_reached(appswitch_command, python):
