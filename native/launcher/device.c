@@ -2,8 +2,10 @@
 #include "launcher.h"
 #include <arpa/inet.h>
 #include <net/if.h>
+#include <linux/ethtool.h>
 #include <linux/if_packet.h>
 #include <linux/if_tun.h>
+#include <linux/sockios.h>
 #include <sys/ioctl.h>
 
 #define PEER_NAME "relay"
@@ -29,6 +31,15 @@ static int packet_socket(int ifindex, struct bytes probe)
     return send(sock, probe.data, probe.size, 0) < 0 && errno == EINVAL ? -1 : sock;
 }
 
+/* Since Linux 6.8, asking for the link makes the kernel update the device's state now instead of within a second. */
+static bool update_link_state(void)
+{
+    struct ethtool_value link = {.cmd = ETHTOOL_GLINK};
+    struct ifreq request = {.ifr_name = DEVICE_NAME, .ifr_data = (void *)&link};
+    int sock = socket(AF_INET, SOCK_DGRAM | SOCK_CLOEXEC, 0);
+    return !ioctl(sock, SIOCETHTOOL, &request) && !close(sock);
+}
+
 /* Create the veth pair. Its peer is in a second namespace, which lives as long as the packet socket. */
 static bool open_veth(struct launch *launch)
 {
@@ -41,7 +52,8 @@ static bool open_veth(struct launch *launch)
         return false;
     int peer = (int)if_nametoindex(PEER_NAME);
     return peer && (launch->fds[DEVICE] = packet_socket(peer, recipe.probe)) >= 0 && !setns(own, CLONE_NEWNET) &&
-           configure_network(recipe.own_netlink) && wait_until_running(watch, peer) && !close(watch) && !close(own);
+           configure_network(recipe.own_netlink) && update_link_state() && wait_until_running(watch, peer) &&
+           !close(watch) && !close(own);
 }
 
 bool open_device(struct launch *launch)

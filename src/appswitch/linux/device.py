@@ -31,7 +31,7 @@ TUN_VNET, PACKET_VNET = _VNET_KINDS = "tun-vnet", "packet-vnet"
 _CLONE_NEWNET = 0x40000000
 _TUNSETIFF, _IFF_TUN, _IFF_NO_PI, _IFF_VNET_HDR = 0x400454CA, 0x0001, 0x1000, 0x4000
 _TUNSETOFFLOAD, _TUN_F_CSUM, _TUN_F_USO = 0x400454D0, 0x01, 0x20 | 0x40
-_SIOCETHTOOL, _ETHTOOL_STXCSUM = 0x8946, 0x17
+_SIOCETHTOOL, _ETHTOOL_GLINK, _ETHTOOL_STXCSUM = 0x8946, 0x0A, 0x17
 _SIOCGIFFLAGS, _IFF_MULTICAST = 0x8913, 0x1000
 #: Bytes that may wait for the relay at a container's veth pair. This is about what a TUN device queues.
 _CONTAINER_QUEUE_SIZE = 1 << 20
@@ -160,9 +160,10 @@ def _open_veth(name: str, mac: bytes, *, multicast: bool) -> tuple[str, int]:
     with peer_route, packet_socket:
         kind = PACKET_VNET if _enable_vnet_header(packet_socket) else PACKET
         if kind == PACKET:
-            _disable_checksum_offload(name)
+            _ethtool(name, _ETHTOOL_STXCSUM)  # otherwise packets cross a veth with partial checksums, and coalesced
         with netlink.RouteSocket() as route:
             bring_up(route, socket.if_nametoindex(name), multicast=multicast)
+        _ethtool(name, _ETHTOOL_GLINK)  # since Linux 6.8, this updates its state now instead of within a second
         if mac != _PROGRAM_ADDRESS:
             packet_socket.setsockopt(socket.SOL_SOCKET, sockopt.SO_RCVBUFFORCE, _CONTAINER_QUEUE_SIZE)
         # The peer came up first, so it transmits only after the kernel has noticed that the link is up (linkwatch).
@@ -235,9 +236,9 @@ def bring_up(route: netlink.Requests, index: int, *, multicast: bool = False) ->
     route.ask(netlink.link_message(index, up=True, arp=False, multicast=multicast, mtu=MTU))
 
 
-def _disable_checksum_offload(name: str) -> None:
-    """Disable checksum offload. Otherwise packets cross a veth with partial checksums, and coalesced."""
-    command = ctypes.create_string_buffer(struct.pack("=II", _ETHTOOL_STXCSUM, 0), 8)
+def _ethtool(name: str, number: int) -> None:
+    """Give a device the ethtool command with this number, and the value 0."""
+    command = ctypes.create_string_buffer(struct.pack("=II", number, 0), 8)
     request = struct.pack("16sN16x", name.encode(), ctypes.addressof(command))
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as any_socket:
         fcntl.ioctl(any_socket, _SIOCETHTOOL, request)

@@ -35,7 +35,7 @@ SURROUNDINGS = """
 pwd -P; ls /proc/$$/fd; hostname; cat /etc/hosts /etc/resolv.conf /proc/$$/uid_map /proc/$$/gid_map /proc/$$/setgroups
 stat -Lc '%a %u' /etc/hosts /etc/resolv.conf; cut -d' ' -f4- /proc/$$/mountinfo
 for kind in user net mnt uts ipc pid; do readlink /proc/$$/ns/$kind | grep -cFx "$(echo "$HOST" | grep ^$kind)"; done
-ip -d address | sed 's/state UNKNOWN/state UP/'  # the kernel updates that within a second
+ip -d address
 for family in -4 -6; do ip $family route show table all; ip $family rule; done
 for table in tcp tcp6 udp udp6; do awk '{print $2, $4, $8}' /proc/net/$table | sort; done
 grep -rs '' /proc/sys/net --exclude='*_key' --exclude='*_count' | sort
@@ -103,6 +103,7 @@ def test_programs_see_the_same(switch: Switch, python: str) -> None:
         code, output, errors = same_on_both_paths(switch, arguments, launched=True)
         assert (code, errors) == (0, "")
         assert f" {address}/" in output
+        assert not re.search("as0@.* state (?!UP)", output)  # a TUN device has no such state
 
 
 @one_mode
