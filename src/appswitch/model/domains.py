@@ -96,7 +96,7 @@ def matches(pattern: str, name: str) -> bool:
 def may_stand_for(address: bytes, *, exact: bool) -> bool:
     """Return whether allowing a name may allow this address of it. `exact` means that no wildcard was needed.
 
-    Whoever runs a name's DNS server chooses its addresses, so they must not lead into this host or its network.
+    The operator of a name's DNS server chooses its addresses, so they must not lead into this host or its network.
     """
     for prefix in _TRANSLATED:
         if address.startswith(prefix):

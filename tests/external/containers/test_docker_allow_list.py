@@ -52,7 +52,7 @@ def test_the_engines_resolver_and_network_are_no_way_out(machine: Machine) -> No
     machine.sh(f"{twin} --name free {BOX}")
     machine.sh(f"{twin} --name joined --network container:free --pid container:free {LIST} {BOX}")
     assert probe(machine, "joined", f"ask udp {SITE} 8", "look_up evil.test") == ["EHOSTUNREACH", "unknown"]
-    machine.refusal("docker exec joined readlink /proc/1/ns/net")  # whoever may read this may also trace
+    machine.refusal("docker exec joined readlink /proc/1/ns/net")  # reading this needs the right to trace
     # Docker's server is usually asked before the table, and would forward the name.
     assert probe(machine, "client", "dig twin")[0].startswith("100.")
 

@@ -1,4 +1,4 @@
-"""Firewall rules hold whenever they arrive and whoever adds them, because the container takes Docker's network."""
+"""Firewall rules hold regardless of when and by whom they are added, because the container takes Docker's network."""
 
 import json
 
