@@ -4,6 +4,8 @@
 #include <time.h>
 
 enum { MAX_EVENTS = 64, MAX_WAIT = 1000000 /* seconds */ };
+/* One call in this many goes to trap/wake_ups.py. It is a prime, so that no cycle of calls hides a program. */
+enum { CALLS_PER_SAMPLE = 127 };
 
 double now(void)
 {
@@ -143,6 +145,8 @@ static void serve_program(void *argument)
     if (!answer_call(&call))
         CALL(loop->answer_in_python, call.program, call_object(&call));
     core.pending_slots[0] = 0;
+    if (*core.counters[TRAPS] % CALLS_PER_SAMPLE == 0)
+        UPKEEP(FINAL(GET(core.worker, wake_ups)), sample, call.program, caller_thread(&call));
 }
 
 /* Run the timers that are due. Returns the milliseconds until the next one, or -1. */

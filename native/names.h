@@ -13,6 +13,8 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
+        X(wake_ups) \
+    CLASS(WakeUps) X(sample) \
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
         X(report) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \

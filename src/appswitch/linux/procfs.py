@@ -65,6 +65,20 @@ def signal_masks(tid: int) -> SignalMasks:
     return SignalMasks((own | shared) & ~blocked, ignored | _IGNORED_BY_DEFAULT & ~handled)
 
 
+class RunTimes(NamedTuple):
+    """The nanoseconds for which a thread has run and has been queued for a processor, and how often it got one."""
+
+    running: int
+    queued: int
+    runs: int
+
+
+def run_times(tid: int) -> RunTimes | None:
+    """Return a thread's scheduler statistics, or None if it has exited or the kernel keeps none."""
+    fields = read_text(f"/proc/{tid}/schedstat").split()
+    return RunTimes(*map(int, fields[:3])) if fields else None
+
+
 def command(pid: int) -> list[str]:
     """Return a process's command line, which the process can falsify, or [] if it has exited."""
     with suppress(OSError), open(f"/proc/{pid}/cmdline", "rb") as file:

@@ -79,12 +79,12 @@ def install(program: bytes, *, listener: bool = True) -> int:
     return fd
 
 
-def prefer_sync_wake_up(listener: int) -> bool:
-    """Make a trap switch directly to the handler on the program's CPU (Linux 6.6). Return False if unsupported."""
+def prefer_sync_wake_up(listener: int, enabled: bool = True) -> bool:
+    """Set whether traps and answers wake the other side on the same CPU (Linux 6.6). Return False if unsupported."""
     if features.left_out(features.SYNC_WAKE_UP):
         return False
     try:
-        fcntl.ioctl(listener, _SET_FLAGS, _SYNC_WAKE_UP)
+        fcntl.ioctl(listener, _SET_FLAGS, _SYNC_WAKE_UP if enabled else 0)
     except OSError:
         return False
     return True

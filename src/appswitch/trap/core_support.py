@@ -65,6 +65,7 @@ from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.wake_ups import WakeUps
 from appswitch.trap.worker import Worker
 
 ByEngine = results.ByEngine
@@ -88,7 +89,7 @@ CLASSES = (
     sockets.Admitted, connection.Header, Party, BacklogWaiters, TableWaiters, counters.Counters, frozenset,
     OptionOracle, SourcePorts, Recorder, Entry, Writer, epoll.LastReference, _socket.socket,
     worker_memory.MemoryMonitor, Translate, cluster_ip.ClusterIp,
-    EgressPlan, NameDependency, Stamp, Grants, ByEngine, EngineNetwork, RecordLog, OrderedDict,
+    EgressPlan, NameDependency, Stamp, Grants, ByEngine, EngineNetwork, RecordLog, OrderedDict, WakeUps,
 )  # fmt: skip
 
 #: The counters' indexes, in the order of `enum counter` in native/core.h.

@@ -59,6 +59,7 @@ from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.waiting_calls import PendingBinds, PendingCalls
+from appswitch.trap.wake_ups import WakeUps
 
 log = logging.getLogger("appswitch.worker")
 
@@ -132,6 +133,7 @@ class Worker:
         self.flows: Final = Outcomes(self.table, self.counters.add)  # records the outcome of each connect
         self.events: Final = Events(self.counters)
         self.pending: Final = PendingCalls(settings.pending, self.events)  # the calls that are not answered yet
+        self.wake_ups: Final = WakeUps(self.events)  # chooses on which processor programs resume
         self.pending_binds = PendingBinds(settings.pending + ".bind")
         self.compiled_maps = CompiledMaps(self.table, self.pending)  # waits for BPF maps to follow the table
         self.diag = sock_diag.open_socket()

@@ -11,11 +11,17 @@ from appswitch.linux.seccomp import Call
 class SeccompGenerator:
     """A `Generator` that owns the listener of a program's filter."""
 
-    __slots__ = ("fd",)
+    __slots__ = ("fd", "is_synchronous")
 
     def __init__(self, listener: int) -> None:
-        self.fd = listener
+        self.fd, self.is_synchronous = listener, True
         seccomp.prefer_sync_wake_up(listener)
+
+    def set_synchronous(self, enabled: bool) -> None:
+        """Set whether answers wake the program's threads on the worker's processor (`trap.wake_ups`)."""
+        if enabled != self.is_synchronous:
+            self.is_synchronous = enabled
+            seccomp.prefer_sync_wake_up(self.fd, enabled)
 
     def receive(self) -> Call | None:
         return seccomp.receive(self.fd)
