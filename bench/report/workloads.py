@@ -10,7 +10,7 @@ from ..stats import Results
 from .tables import TRAPS_LEGEND, figure, gaps, idle_cores, made, reflow, spread, table, trap_counts
 
 NAME, PLOT = "workload-benchmarks", "workloads.svg"
-CASE, SWITCH_TIME = "workloads", "workloads switch time"
+CASE, SWITCH_TIME, KERNEL_SHARE = "workloads", "workloads switch time", "workloads switch time in the kernel"
 NATIVE, BRIDGE, FLOOR, APPSWITCH = NETWORKS = "native", "bridge", "floor", "AppSwitch"
 
 #: The title and the description of each workload.
@@ -46,8 +46,8 @@ def files(run: Run) -> dict[str, str]:
 # Applications, measured
 
 Ordinary servers and clients with their default settings: on native loopback, on a Linux bridge, and under AppSwitch.
-The *floor* is native loopback with AppSwitch's traps, and a handler that lets each call continue without reading it. It
-shows what the traps alone cost.
+The *floor* is native loopback with AppSwitch's traps, and a handler that only hands over a descriptor for each
+connect and accept, and lets the call continue. It shows what a switch would cost if it did nothing else.
 
 {made(run, "make bench WHAT=workloads", NAME)}
 
@@ -97,6 +97,7 @@ def _costs(results: Results, cells: Sequence[str]) -> str:
             WORKLOADS[cell][0],
             *trap_counts(results, CASE, cell),
             figure(results.median(SWITCH_TIME, cell, APPSWITCH), 0),
+            figure(results.median(KERNEL_SHARE, cell, APPSWITCH), 0),
             idle_cores(results, CASE, cell, [APPSWITCH]),
         ]
         for cell in cells
@@ -104,9 +105,10 @@ def _costs(results: Results, cells: Sequence[str]) -> str:
     return f"""
 ## What the switch does for a request
 
-{table(["for each request", *traps.COLUMNS, "switch, µs", "idle cores"], rows)}
+{table(["for each request", *traps.COLUMNS, "switch, µs", "% in the kernel", "idle cores"], rows)}
 
-{TRAPS_LEGEND} *Switch* is the processor time of all the switch's processes.
+{TRAPS_LEGEND} *Switch* is the processor time of all the switch's processes. A faster language could
+shorten only the part outside the kernel.
 """
 
 

@@ -7,6 +7,9 @@ import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from functools import partial
+from operator import sub
+
+from appswitch.linux import procfs
 
 from .. import machine, page, traps
 from ..cpu import process_times
@@ -56,8 +59,11 @@ def _compare(lab: Lab, workload: str, networks: Mapping[str, Network]) -> None:
             requests = sum(load.requests for load in loads)
             (counters, seconds), (counters_after, seconds_after) = before[name], _work(switches[name])
             traps.record(lab.results, report.CASE, cell, counters, counters_after, requests)
-            used = sum(total - seconds.get(pid, 0) for pid, total in seconds_after.items())  # idle workers may exit
+            # An idle worker may have exited, and another one started.
+            spent = [map(sub, times, seconds.get(pid, (0, 0, 0))) for pid, times in seconds_after.items()]
+            used, user, system = map(sum, zip(*spent, strict=True))
             lab.results.put(report.SWITCH_TIME, cell, name, [1e6 * used / requests])
+            lab.results.put(report.KERNEL_SHARE, cell, name, [100 * system / max(1, user + system)])
 
     switches = {name: network.switch for name, network in networks.items() if isinstance(network, Switched)}
     with ExitStack() as stack:
@@ -68,10 +74,11 @@ def _compare(lab: Lab, workload: str, networks: Mapping[str, Network]) -> None:
         lab.alternate(report.CASE, [workload], clients, keep)
 
 
-def _work(switch: Switch) -> tuple[traps.Counters, dict[int, float]]:
-    """Return the switch's counters, and the seconds that each of its processes has run."""
+def _work(switch: Switch) -> tuple[traps.Counters, dict[int, tuple[float, ...]]]:
+    """Return the switch's counters, and for each process its seconds of running, and its user and system ticks."""
     status = switch.status()
-    return status["counters"], {row["pid"]: process_times(row["pid"]).running for row in status["processes"]}
+    pids = [row["pid"] for row in status["processes"]]
+    return status["counters"], {pid: (process_times(pid).running, *procfs.stat_numbers(pid, 14, 15)) for pid in pids}
 
 
 PAGE = page.Page(report.NAME, list(WORKLOADS), measure, report.files, networks=list(NETWORKS))

@@ -70,7 +70,7 @@ class Native(Network):
 
 
 class Trapped(Native):
-    """Native loopback under AppSwitch's traps, which a handler lets continue. That is the limit of the design."""
+    """Native loopback under AppSwitch's traps, with a handler that only hands descriptors over."""
 
     def _command(self, program: str, argv: Sequence[str], allowed: str) -> list[str]:
         return super()._command(program, [*self.lab.floor, *argv], allowed)
