@@ -1,5 +1,5 @@
-/* Orders the instances that a connect() tries. trap/decisions.py decides the order. Where it depends only on the
- * round-robin position, the core reuses Python's earlier results.
+/* Orders the instances that a connect() tries. trap/decisions.py decides the order. Where it is fixed, or depends
+ * only on the round-robin position, the core reuses Python's earlier results.
  */
 #include "core.h"
 
@@ -33,7 +33,7 @@ bool attempt_can_fail_over(const struct attempt *attempt)
            (translation != Py_None && length(GET(GET(item(translation, 0), service), endpoints)) > 1);
 }
 
-/* Set the attempt's rows, and its rotation if a cached one supplied them. */
+/* Set the attempt's rows, and its rotation if there is one. */
 void attempt_order(struct attempt *attempt)
 {
     Object program = attempt->call->program;
@@ -41,13 +41,12 @@ void attempt_order(struct attempt *attempt)
     if (length(attempt->rows) < 2)
         return;
     Object key = TUPLE(GET(program, number), unsigned_integer((uintptr_t)attempt->reach));
-    Object rotation = lookup(FINAL(GET(balancer(), _rotations)), key);
+    Object rotation = attempt->rotation = lookup(FINAL(GET(balancer(), _rotations)), key);
     Object orders = rotation && !length(FINAL(GET(core.hosts, _silent))) ? item(rotation, Rotation_orders) : NULL;
     attempt->rows = orders && length(orders) ? item(orders, turn_of(rotation) % length(orders)) : Py_None;
-    if (attempt->rows == Py_None)
+    attempt->is_order_cached = attempt->rows != Py_None;
+    if (!attempt->is_order_cached)
         attempt->rows = METHOD(balancer(), order, attempt->reach, program);
-    else
-        attempt->rotation = rotation;
 }
 
 /* Advance the round-robin position. The call must not be declined after this, or Python would skip an instance. */
@@ -56,7 +55,7 @@ void attempt_count_turn(const struct attempt *attempt)
     Object rotation = attempt->rotation;
     if (length(attempt->rows) < 2)
         return;
-    if (rotation)
+    if (attempt->is_order_cached)
         store(FINAL(GET(balancer(), turns)), item(rotation, Rotation_service), integer(turn_of(rotation) + 1));
     else
         METHOD(balancer(), count, attempt->rows);

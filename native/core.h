@@ -158,6 +158,7 @@ struct attempt {
     int sock, number, family;
     /* For an outside address, `reach` is an EgressPlan, and there are no rows. */
     Object cookie, touched, reach, rotation, rows, row;
+    bool is_order_cached; /* the rotation supplied the rows */
     uint64_t started_at;
     struct note note;
     /* For a ClusterIP: the address that the program gave, and a cluster_ip.Translation. Otherwise the latter is None.

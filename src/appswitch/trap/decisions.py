@@ -115,7 +115,7 @@ class Rotation(NamedTuple):
     service: tuple[bytes, int]
     orders: list[Sequence[Service] | None]
     has_ipv6_host: bool
-    round_robin: balance.RoundRobin | None
+    prepared: balance.PreparedOrder | None
 
 
 class ProgramBalancer(Balancer):
@@ -130,7 +130,8 @@ class ProgramBalancer(Balancer):
         """Return the instances in the order in which this program's connect() tries them."""
         has_silent_hosts = bool(self._hosts.silent())
         known = None if has_silent_hosts else self._rotations.get((program.number, id(reach)))
-        if known and known.round_robin and (ordered := known.round_robin.order(self.turns.get(known.service, 0))):
+        turn = self.turns.get(known.service, 0) if known else 0
+        if known and known.prepared and (ordered := known.prepared.order(turn, self._random)):
             return self._remember(known, ordered)
         rows, check = reach.instances, program.options.health
         if check is not None and check.kind == COMMAND and is_loopback(reach.destination):
@@ -155,7 +156,8 @@ class ProgramBalancer(Balancer):
             if len(self._rotations) >= _MAX_ROTATIONS:
                 self._rotations.clear()
             service = rows[0].vip, rows[0].port
-            prepared = balance.round_robin(rows) if all((row.vip, row.port) == service for row in rows) else None
+            is_one_service = all((row.vip, row.port) == service for row in rows)
+            prepared = balance.prepare(rows, program.identity.vip) if is_one_service else None
             turns = prepared.period if prepared and prepared.period * len(rows) <= _MAX_ROWS else 0
             has_ipv6_host = any(":" in row.real[0] for row in ordered)
             self._rotations[key] = Rotation(reach, service, [None] * turns, has_ipv6_host, prepared)

@@ -69,15 +69,16 @@ def test_chosen_addresses_and_loopback(switch, actor_on, ip, to):
     assert counted(switch, lambda: program(code))["by_python"] == 0
 
 
-@pytest.mark.parametrize("balance", ["round-robin", "random", "spread"])
+@pytest.mark.parametrize("balance", ["round-robin", "random", "spread", "hash"])
 def test_several_instances(switch, actor_on, balance):
     for word in "ab":
         actor_on(switch, balance, options=["--balance", balance])(f"greet(listen(80), '{word}')")
     client, heard = actor_on(switch), Counter()
     client(f"web = gethostbyname('{balance}')")
-    assert counted(switch, lambda: heard.update(client("[hear(web, 80) for _ in range(6)]")))["by_python"] == 0
-    assert heard.keys() == {"a", "b"}
-    assert heard["a"] == heard["b"] or balance == "random"
+    grown = counted(switch, lambda: heard.update(client("[hear(web, 80) for _ in range(6)]")))
+    assert grown["by_python" if balance == "random" else "in_python"] == 0
+    assert len(heard) == (1 if balance == "hash" else 2)
+    assert heard["a"] == heard["b"] or balance in ("random", "hash")
 
 
 def test_a_declined_connect_takes_one_turn(switch, actor_on):

@@ -141,12 +141,15 @@ INSTANCE = st.tuples(st.integers(1, 4), st.sampled_from(["", "far"]), st.sampled
 
 
 @given(st.lists(INSTANCE, min_size=2, max_size=5), st.sampled_from(balance.METHODS), st.integers(0, 99))
-def test_an_order_with_a_period_depends_on_the_turn_alone(instances, method, turn):
+def test_a_prepared_order_is_the_same_order(instances, method, turn):
     rows = [row(n, balance=method, weight=w, host=host, state=state) for n, (w, host, state) in enumerate(instances)]
-    if prepared := balance.round_robin(rows):
-        first = balance.order(rows, turn % prepared.period, Random(1), (), WEB, lambda each: each.instance)
-        assert balance.order(rows, turn, Random(2), (), CLIENT, lambda each: -each.instance) == first
-        assert prepared.order(turn) == first
+    if prepared := balance.prepare(rows, CLIENT):
+        first = balance.order(rows, turn, Random(1), (), CLIENT, lambda each: each.instance)
+        assert prepared.order(turn, Random(1)) == first
+        if period := prepared.period:
+            assert balance.order(rows, turn % period, Random(2), (), CLIENT, lambda each: -each.instance) == first
+    else:
+        assert method == balance.LEAST_CONNECTIONS or any(each.state == SLOW for each in rows)
 
 
 def test_hosts_that_did_not_answer_lately_are_tried_last():

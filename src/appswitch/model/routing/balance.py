@@ -95,31 +95,36 @@ def order(
     return ordered
 
 
-class RoundRobin:
-    """What `order` returns at each turn, prepared once so that no instance is examined again."""
+class PreparedOrder:
+    """What `order` returns for one client at each turn, prepared once so that no instance is examined again."""
 
-    def __init__(self, tiers: Sequence[list[Service]]) -> None:
-        self._tiers = [(tier, *shares(tuple(row.weight or 1 for row in tier))) for tier in tiers]
-        #: The turns after which the order repeats. The last bound is the length of a tier's round.
-        self.period = math.lcm(*(bounds[-1] for _, bounds, _ in self._tiers))
+    def __init__(self, tiers: Sequence[list[Service]], chosen: str, client: bytes) -> None:
+        self._is_random = chosen == RANDOM
+        if chosen == HASH:  # a round of one slot
+            self._tiers = [(order_by_hash(tier, client), [1], 1) for tier in tiers]
+        else:
+            self._tiers = [(tier, *shares(tuple(row.weight or 1 for row in tier))) for tier in tiers]
+        #: The turns after which the order repeats, or 0 for never. The last bound is the length of a tier's round.
+        self.period = 0 if self._is_random else math.lcm(*(bounds[-1] for _, bounds, _ in self._tiers))
 
-    def order(self, turn: int) -> list[Service]:
+    def order(self, turn: int, random: Random) -> list[Service]:
         ordered: list[Service] = []
         for tier, bounds, step in self._tiers:
-            start = bisect(bounds, turn * step % bounds[-1])
+            position = random.getrandbits(48) if self._is_random and len(tier) > 1 else turn
+            start = bisect(bounds, position * step % bounds[-1])
             ordered += tier[start:] + tier[:start]
         return ordered
 
 
-def round_robin(instances: Sequence[Service]) -> RoundRobin | None:
-    """Prepare `order`, given `prefer_local` and no failures. Return None if it depends on more than the turn."""
+def prepare(instances: Sequence[Service], client: bytes) -> PreparedOrder | None:
+    """Prepare `order`, given `prefer_local` and no failures. Return None if it depends on the open connections."""
     rows, chosen = usable(instances), method(instances)
-    if chosen not in (ROUND_ROBIN, SPREAD) or any(row.state == SLOW for row in rows):
+    if chosen == LEAST_CONNECTIONS or (chosen != HASH and any(row.state == SLOW for row in rows)):
         return None
     tiers: dict[tuple[bool, bool], list[Service]] = {}
     for row in rows:
         tiers.setdefault((row.state == STALLED, row.remote and chosen in _LOCAL_FIRST), []).append(row)
-    return RoundRobin([tier for _, tier in sorted(tiers.items())])
+    return PreparedOrder([tier for _, tier in sorted(tiers.items())], chosen, client)
 
 
 def preferred(instances: Sequence[Service]) -> list[Service]:
