@@ -11,11 +11,17 @@
  */
 enum { MAX_PROBED = 1 << 17, MAX_EPOLLS_REQUIRED = 96 };
 
+static void advance_round(Object epolls) { SET(epolls, _round, integer(GET_INT(epolls, _round) + 1)); }
+
 /* Note a new epoll, as Epolls.on_create() does. */
 bool handle_epoll_create(struct call *call)
 {
-    Object epolls = GET(call->program, epolls);
-    SET(epolls, _round, integer(GET_INT(epolls, _round) + 1));
+    Object epolls = GET(call->program, epolls), creators = GET(epolls, _creators);
+    if (length(creators) >= as_int(SUPPORT(MAX_CACHED_PROCESSES)))
+        return false;
+    store(creators, caller_thread(call), Py_None);
+    SET(epolls, _created, integer(GET_INT(epolls, _created) + 1));
+    advance_round(epolls);
     call_continue(call);
     return true;
 }
@@ -69,7 +75,7 @@ static Object probe(const struct attempt *attempt, Object process)
 }
 
 /* Return the caller's epolls as a list of (process, number), or NULL if it has too many files or /proc fails. */
-static Object scan(const struct attempt *attempt, Object process, bool is_required)
+static Object scan(const struct attempt *attempt, Object process, bool is_required, bool *is_costly)
 {
     char path[32];
     snprintf(path, sizeof path, "/proc/%u/fd", attempt->call->raw.pid);
@@ -84,7 +90,7 @@ static Object scan(const struct attempt *attempt, Object process, bool is_requir
     while ((size = syscall(SYS_getdents64, directory, entries, sizeof entries)) > 0) {
         for (ssize_t at = 0; at < size; at += ((struct dirent64 *)(entries + at))->d_reclen) {
             const char *name = entries + at + offsetof(struct dirent64, d_name);
-            if (!remaining--) /* Python spreads the cost of such scans, if they can be skipped */
+            if ((*is_costly = !remaining--)) /* Python spreads the cost of such scans, if they can be skipped */
                 return is_required ? probe(attempt, process) : NULL;
             if (*name == '.' || !is_epoll(directory, name))
                 continue;
@@ -97,14 +103,30 @@ static Object scan(const struct attempt *attempt, Object process, bool is_requir
     return size ? NULL : found;
 }
 
+/* Return the process's epolls if they were listed after the last epoll_create(), or else NULL. */
+static Object current_epolls(Object epolls, Object process)
+{
+    Object known = lookup(GET(epolls, _known), process);
+    return known && as_int(item(known, 0)) == GET_INT(epolls, _round) ? item(known, 1) : NULL;
+}
+
+/* Bring the process's epolls up to date without a scan if possible, as Epolls.containing() does. */
+static void refresh(const struct attempt *attempt, Object epolls, Object process)
+{
+    Object thread = caller_thread(attempt->call), creators = GET(epolls, _creators);
+    if (contains(creators, thread)) {
+        delete(creators, thread);
+        advance_round(epolls);
+    }
+    if (contains(GET(epolls, _censuses), process) && !current_epolls(epolls, process))
+        METHOD(epolls, refresh, thread, integer(attempt->number), integer(attempt->sock));
+}
+
 /* Return whether a scan is due but too costly for now, and count the skip, as Epolls.containing() does. */
 static bool should_skip_scan(Object epolls, Object process)
 {
     Object by_process = GET(epolls, _scan_skips), skips = lookup(by_process, process);
-    if (!skips || !as_int(skips))
-        return false;
-    Object known = lookup(GET(epolls, _known), process);
-    if (known && as_int(item(known, 0)) == GET_INT(epolls, _round))
+    if (!skips || !as_int(skips) || current_epolls(epolls, process))
         return false;
     store(by_process, process, integer(as_int(skips) - 1));
     return true;
@@ -115,12 +137,13 @@ static bool should_skip_scan(Object epolls, Object process)
  */
 static Object candidates_of(const struct attempt *attempt, Object epolls, Object process, bool is_required)
 {
-    Object round = GET(epolls, _round), by_process = GET(epolls, _known), known = lookup(by_process, process);
-    if (known && as_int(item(known, 0)) == as_int(round))
-        return item(known, 1);
-    Object found =
-        length(by_process) > as_int(SUPPORT(MAX_CACHED_PROCESSES)) ? NULL : scan(attempt, process, is_required);
-    if (!found)
+    Object found = current_epolls(epolls, process);
+    if (found)
+        return found;
+    Object by_process = GET(epolls, _known), known = lookup(by_process, process);
+    bool is_costly = false;
+    if (length(by_process) > as_int(SUPPORT(MAX_CACHED_PROCESSES)) ||
+        !(found = scan(attempt, process, is_required, &is_costly)))
         return NULL;
     Object previous = known ? item(known, 1) : found;
     for (Py_ssize_t at = 0; at < length(previous); at++) {
@@ -130,7 +153,10 @@ static Object candidates_of(const struct attempt *attempt, Object epolls, Object
             return NULL;
         break;
     }
-    store(by_process, process, TUPLE(round, found));
+    if (is_costly || contains(GET(epolls, _censuses), process))
+        METHOD(epolls, remember, caller_thread(attempt->call), found, Py_True);
+    else
+        store(by_process, process, TUPLE(GET(epolls, _round), found));
     return found;
 }
 
@@ -177,6 +203,7 @@ enum registered epoll_find(struct attempt *attempt, bool is_required)
     if (!GET_INT(epolls, _round))
         return MOVABLE;
     Object process = caller_process(attempt->call);
+    refresh(attempt, epolls, process);
     if (!is_required && should_skip_scan(epolls, process))
         return IMMOVABLE;
     Object candidates = candidates_of(attempt, epolls, process, is_required);

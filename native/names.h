@@ -23,7 +23,8 @@
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \
-    CLASS(Epolls) X(_known) X(_large) X(_round) X(_scan_skips) X(is_alone) X(should_skip) \
+    CLASS(Epolls) X(_censuses) X(_created) X(_creators) X(_known) X(_large) X(_round) X(_scan_skips) X(is_alone) \
+        X(refresh) X(remember) X(should_skip) \
     CLASS(ProgramOptions) X(egress_allow) X(egress_audit) X(transport) X(wait_for) \
     CLASS(Identity) X(tags) X(uid) \
     CREATED(Call) AT(Call, id, 0) AT(Call, tid, 1) AT(Call, flags, 2) AT(Call, nr, 3) AT(Call, arch, 4) \

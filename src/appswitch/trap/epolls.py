@@ -2,6 +2,7 @@
 
 This is the only reason why epoll_create() is trapped. After one, the process's descriptors are scanned for epolls, and
 kcmp(2) then tells whether an epoll contains a given socket. An epoll is identified by (process, descriptor number).
+A process that was costly to scan gets a census (epoll_census.py), which replaces most of its later scans.
 """
 
 from __future__ import annotations
@@ -11,9 +12,11 @@ import os
 from collections.abc import Callable
 
 from appswitch.linux import epoll, namespace_processes, pidfd, procfs
+from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
+from appswitch.trap.epoll_census import EpollCensus
 
-#: The maximum number of cached processes, and of cached large epolls.
+#: The maximum number of cached processes, of cached large epolls, and of remembered creators.
 MAX_CACHED = 512
 #: A process with more epolls than this gets TCP instead of a Unix pair, so that no registration needs to move.
 MAX_EPOLLS_SEARCHED = 16
@@ -24,6 +27,9 @@ EPOLL_LARGE, _BYTES_PER_SKIP = 16_000, 62
 #: Likewise, a scan of many descriptors in a process, or in its program, is not repeated for one connect for each
 #: _DESCRIPTORS_PER_SKIP beyond those numbers.
 MANY_DESCRIPTORS, _MANY_IN_PROGRAM, _DESCRIPTORS_PER_SKIP = 256, 1024, 16
+#: A process with more epolls than this gets no census, because the kernel keeps all marks in one list.
+_MAX_MARKED = 256
+_CREATE_CALLS = {number for name, number in NUMBERS.items() if name.startswith("epoll_create")}
 
 
 class Epolls:
@@ -32,11 +38,15 @@ class Epolls:
     `group` returns the process of a thread. `fdinfo` returns a cached fdinfo file, given a thread and a number.
     """
 
-    __slots__ = ("_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips")
+    __slots__ = ("_censuses", "_created", "_creators", "_fdinfo", "_group", "_known", "_large", "_round", "_scan_skips")
 
     def __init__(self, group: Callable[[int], int], fdinfo: Callable[[int, int], int]) -> None:
         self._group, self._fdinfo = group, fdinfo
-        self._round = 0  # the number of epoll_create() calls so far
+        self._created = 0  # the number of epoll_create() calls so far
+        #: The threads whose epoll_create() the kernel may not have executed yet, so that a scan would miss the epoll.
+        self._creators: dict[int, None] = {}
+        self._round = 0  # advances when such a call begins, and again when it is known to have ended
+        self._censuses: dict[int, EpollCensus] = {}  # by process
         #: For each process: `_round` at its last scan, and the epolls found.
         self._known: dict[int, tuple[int, list[tuple[int, int]]]] = {}
         self._large: dict[tuple[int, int], int] = {}  # the remaining skips of each large epoll
@@ -47,14 +57,28 @@ class Epolls:
         """Whether the program has created an epoll."""
         return self._round > 0
 
-    def on_create(self) -> None:
-        """Note that the program is creating an epoll, so that its processes are scanned again."""
+    def on_create(self, tid: int | None = None) -> None:
+        """Note that a thread is creating an epoll, or that some may exist, so that the processes are scanned again."""
+        self._created += 1
+        self._round += 1
+        if len(self._creators) >= MAX_CACHED:
+            self._drop_finished_creators()
+        if tid is not None:
+            self._creators[tid] = None
+
+    def _drop_finished_creators(self) -> None:
+        for tid in [tid for tid in self._creators if not _may_be_creating(tid)]:
+            self._drop_creator(tid)
+
+    def _drop_creator(self, tid: int) -> None:
+        del self._creators[tid]
         self._round += 1
 
     def forget(self, process: int) -> None:
         """Drop the cache entry of a process that has exited, because its pid may be reused."""
         self._known.pop(process, None)
         self._scan_skips.pop(process, None)
+        self._censuses.pop(process, None)
 
     def containing(
         self, call: Call, number: int, ours: int, limit: int = _NO_LIMIT, *, may_skip: bool = False
@@ -66,6 +90,10 @@ class Epolls:
         if not self._round:
             return []
         group = self._group(call.tid)
+        if call.tid in self._creators:
+            self._drop_creator(call.tid)
+        if group in self._censuses and self._known[group][0] != self._round:
+            self.refresh(call.tid, number, ours)
         scanned_round, candidates = self._known.get(group, (0, []))
         previous, rescanned = candidates, scanned_round != self._round
         if rescanned:
@@ -74,24 +102,53 @@ class Epolls:
             if len(self._known) > MAX_CACHED:
                 self._known.clear()
                 self._scan_skips.clear()
-            candidates = self._scan(call, [group])
-            self._known[group] = (self._round, candidates)
+                self._censuses.clear()
+            candidates, is_costly = self._scan(call, [group])
+            self.remember(call.tid, candidates, is_costly)
         if len(candidates) > limit:
             return None
         if not rescanned or set(previous) <= set(candidates):
             matches, gone = self._search(call, candidates, number, ours)
             if rescanned or not gone:
                 return matches
+            if group in self._censuses and self.refresh(call.tid, number, ours):
+                return self._search(call, self._known[group][1], number, ours)[0]
         # An epoll was closed or renumbered. Another process may have it through fork() or SCM_RIGHTS.
         if not rescanned and may_skip and self._should_skip_scan(group):
             return None
-        candidates = self._scan(call, [group, *self._other_processes(call.tid)])
+        candidates, is_costly = self._scan(call, [group, *self._other_processes(call.tid)])
         if len(candidates) > _MAX_EPOLLS_ACROSS_PROCESSES:
             return None
         matches, _ = self._search(call, candidates, number, ours)
         relevant = [location for location in candidates if location[0] == group or location in matches]
-        self._known[group] = self._round, relevant
+        self.remember(call.tid, relevant, is_costly)
         return matches
+
+    def remember(self, tid: int, epolls: list[tuple[int, int]], is_costly: bool) -> None:
+        """Store the result of a scan for the thread's process, and take a census if any of its scans was costly."""
+        group = self._group(tid)
+        self._known[group] = self._round, epolls
+        if (self._censuses.pop(group, None) or is_costly) and len(epolls) <= _MAX_MARKED:
+            own = [n for pid, n in epolls if pid == group]
+            is_complete = len(own) == len(epolls) and not self._creators
+            self._censuses[group] = EpollCensus(tid, own, self._created if is_complete else None)
+
+    def refresh(self, tid: int, number: int, ours: int) -> bool:
+        """Update the epolls of the thread's process from its census, and return whether that makes a scan needless."""
+        group = self._group(tid)
+        census = self._censuses[group]
+        is_complete, freed = census.update(tid, number, ours, self._created)
+        if is_complete:
+            self._creators.clear()
+            self._known[group] = self._round, [(group, n) for n in census.marks]
+            if len(census.marks) > _MAX_MARKED:
+                del self._censuses[group]
+        else:
+            self._drop_finished_creators()  # before the scan, which must see their epolls
+            scanned_round, epolls = self._known[group]
+            # A destroyed epoll need not be looked for in other processes.
+            self._known[group] = scanned_round, [(pid, n) for pid, n in epolls if pid != group or n not in freed]
+        return is_complete
 
     def is_alone(self, tid: int) -> bool:
         """Return whether the thread's process is the only one, so that no other can have an epoll that it closed."""
@@ -101,13 +158,15 @@ class Epolls:
         group = self._group(tid)
         return [pid for pid in namespace_processes.of(procfs.network_namespace(tid)) if pid != group]
 
-    def _scan(self, call: Call, processes: list[int]) -> list[tuple[int, int]]:
-        """Return the epolls of these processes, and charge the cost to the caller's."""
+    def _scan(self, call: Call, processes: list[int]) -> tuple[list[tuple[int, int]], bool]:
+        """Return the epolls of these processes and whether that was costly, and charge the cost to the caller's."""
         group = self._group(call.tid)
         links = {pid: procfs.links(call.tid if pid == group else pid) for pid in processes}
-        excess = max(0, len(links[group]) - MANY_DESCRIPTORS, sum(map(len, links.values())) - _MANY_IN_PROGRAM)
+        total = sum(map(len, links.values()))
+        excess = max(0, len(links[group]) - MANY_DESCRIPTORS, total - _MANY_IN_PROGRAM)
         self._scan_skips[group] = excess // _DESCRIPTORS_PER_SKIP
-        return [(pid, n) for pid in processes for n, link in links[pid].items() if link == epoll.EVENTPOLL]
+        epolls = [(pid, n) for pid in processes for n, link in links[pid].items() if link == epoll.EVENTPOLL]
+        return epolls, total > MANY_DESCRIPTORS
 
     def _should_skip_scan(self, process: int) -> bool:
         if skips := self._scan_skips.get(process, 0):
@@ -190,6 +249,12 @@ class Epolls:
                     epoll.move(copy, number, old, new, *item)
                 finally:
                     os.close(copy)
+
+
+def _may_be_creating(tid: int) -> bool:
+    """Return False if the thread has exited, or is blocked in another call than epoll_create()."""
+    number = procfs.system_call(tid)
+    return number in _CREATE_CALLS or (number < 0 and os.path.exists(f"/proc/{tid}"))
 
 
 def release_items(matches: list[tuple[int, epoll.EpollItem]]) -> None:

@@ -2,12 +2,14 @@
 
 import os
 import signal
+import subprocess
+from pathlib import Path
 
 import pytest
 
 from appswitch.control.requests import ListFlows
 from appswitch.table.grant_writer import MAX_PER_ADDRESS
-from support import modes
+from support import modes, needs
 from support.delay import slow_link
 from support.policies import apply, rule
 from support.program import wait_until
@@ -194,7 +196,21 @@ def test_a_new_policy_audits_denies_and_cuts(internet, client_with):
     host.control("policy", "rollback", "0")
 
 
-def test_a_new_epoll_is_found_among_many_descriptors_and_epolls(internet, client_with):
+def comparisons(host, do, log):
+    """Return how often the only worker calls kcmp(2) while this is done."""
+    needs.need("strace")
+    [pid] = (row["pid"] for row in host.ask("status")["processes"] if row["role"].startswith("worker"))
+    status = Path(f"/proc/{pid}/status")
+    with subprocess.Popen(["strace", "-qqe", "trace=kcmp", "-o", log, f"-p{pid}"]) as tracer:
+        try:
+            wait_until(lambda: f"TracerPid:\t{tracer.pid}\n" in status.read_text(), lambda: "strace")
+            do()
+        finally:
+            tracer.terminate()
+    return log.read_text().count("kcmp(")
+
+
+def test_a_new_epoll_is_found_among_many_descriptors_and_epolls(internet, client_with, tmp_path):
     client = client_with()
     client("held = [os.eventfd(0) for _ in range(400)] + [select.epoll() for _ in range(90)]")
     connect = f"""
@@ -203,11 +219,21 @@ with select.epoll() as loop, socket() as s:
     assert loop.poll(TIMEOUT) == [(s.fileno(), select.EPOLLIN)]
 """
     grown = counted(internet[0], lambda: client(connect))
-    assert (grown["in_python"], grown["egress"]) == (0, TIMES)
+    assert (grown["by_python"], grown["egress"]) == (0, TIMES)
+    assert 90 < comparisons(internet[0], lambda: client(connect), tmp_path / "log") < 400, "all numbers were tried"
 
     # The last epoll is gone, and no other process can have it.
     grown = counted(internet[0], lambda: client(f"held.append(os.eventfd(0))\n{connect}"))
     assert (grown["by_python"], grown["egress"]) == (0, TIMES)
+
+    # An epoll that was moved far away is not mistaken for the new one at its number.
+    client(f"""
+with select.epoll() as first, socket() as s:
+    s.connect(({GIT4!r}, 7)); moved = select.epoll.fromfd(os.dup2(first.fileno(), 900))
+with moved, select.epoll(), socket() as s:
+    moved.register(s, select.EPOLLIN); s.connect(({GIT4!r}, 7)); s.send(b'x')
+    assert moved.poll(TIMEOUT) == [(s.fileno(), select.EPOLLIN)]
+""")
 
     # Too many epolls are left to Python.
     client("held += [select.epoll() for _ in range(150)]")

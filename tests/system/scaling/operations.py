@@ -1,4 +1,4 @@
-"""The programs of test_scaling.py: `operations.py server|client|small SCALE`.
+"""The programs of test_scaling.py: `operations.py server|replicas|client|small SCALE`.
 
 The client first opens many sockets and starts many threads; the small client does not. Then both run operations as
 the test directs on their stdin. The client also gets a port of the host, and the number of an inherited connection.
@@ -21,7 +21,11 @@ from socket import IPPROTO_TCP, SO_LINGER, SO_REUSEPORT, SOL_SOCKET, TCP_NODELAY
 CONNECTIONS, LISTENERS, THREADS, INSTANCES, CONVERSATIONS = 60, 30, 10, 6, 10
 SERVER_IP = "10.99.0.1"
 SERVER, REPLICAS, PASSING, CHURNING = ((SERVER_IP, port) for port in (80, 81, 82, 83))
+#: The addresses of services with many instances, by balancing method. `REPLICAS` has round-robin.
+BALANCED = {"random": "10.99.0.2", "hash": "10.99.0.3"}
 OWN_PORT = 7000
+#: The client has this many more descriptors at every size, because the switch simply scans a process with fewer.
+SPARE_DESCRIPTORS = 256
 SIOCGIFINDEX = 0x8933
 
 OPERATIONS = {}
@@ -124,6 +128,20 @@ def connect_to_replicas(own):
 
 
 @operation
+def connect_to_random_replica(own):
+    yield
+    with connected((BALANCED["random"], REPLICAS[1])):
+        yield
+
+
+@operation
+def connect_to_hashed_replica(own):
+    yield
+    with connected((BALANCED["hash"], REPLICAS[1])):
+        yield
+
+
+@operation
 def connect_after_listener_changes(own):
     connected(CHURNING).close()
     yield from connect(own)
@@ -191,6 +209,30 @@ def connect_after_epoll_is_replaced(own):
         yield
         connected(sock=sock)
         yield
+
+
+def _use_new_epoll():
+    """Connect to the host in a new epoll, and close both. Such a connect cannot skip the search for epolls."""
+    with select.epoll() as loop, socket.socket() as sock:
+        loop.register(sock, select.EPOLLOUT)
+        yield
+        sock.connect(("127.0.0.1", int(sys.argv[3])))
+        yield
+        assert loop.poll(0) == [(sock.fileno(), select.EPOLLOUT)]
+
+
+@operation
+def connect_to_host_after_epoll_create(own):
+    """asyncio.run() makes an epoll each time. This one has another number than the last."""
+    list(_use_new_epoll())
+    with socket.socket():
+        yield from _use_new_epoll()
+
+
+@operation
+def connect_to_host_after_epoll_is_closed(own):
+    list(_use_new_epoll())
+    yield from connect_to_host(own)
 
 
 @operation
@@ -317,6 +359,7 @@ class Crowd:
 
     def __init__(self, scale):
         self.inherited = socket.socket(fileno=int(sys.argv[4]))
+        self.spares = [os.eventfd(0) for _ in range(SPARE_DESCRIPTORS)]
         self.mailbox = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
         self.mailbox.bind("mailbox")
         self.listener = socket.create_server(("", OWN_PORT), reuse_port=True)
@@ -375,6 +418,17 @@ def server(scale):
                 sockets.pop(fd).close()
 
 
+def replicas(scale):
+    """Greet each client at one of many listeners."""
+    listeners = [socket.create_server(("", REPLICAS[1]), reuse_port=True) for _ in range(INSTANCES * scale)]
+    print("ready", flush=True)
+    connections = []
+    while True:
+        for listener in select.select(listeners, [], [])[0]:
+            connections.append(listener.accept()[0])
+            connections[-1].send(b".")
+
+
 def _receive(sock):
     with contextlib.suppress(ConnectionError):
         return sock.recv(1)
@@ -386,4 +440,6 @@ if __name__ == "__main__":
     role, scale = sys.argv[1], int(sys.argv[2])
     if role == "server":
         server(scale)
+    if role == "replicas":
+        replicas(scale)
     run_operations(Crowd(scale) if role == "client" else None)

@@ -96,9 +96,13 @@ def crowd(switch: Switch, python: str, scale: int) -> Iterator[dict[str, socket.
         for sock in ours:
             stack.enter_context(sock).settimeout(DEADLINE)
         switch.wait_service("client", operations.OWN_PORT)
+        for method, ip in operations.BALANCED.items():
+            replicas = [*script, "replicas", str(scale)]
+            switch.run(replicas, name=method, ip=ip, options=["--balance", method]).wait_output("ready")
         for number in range(PROGRAMS * scale):
             switch.run(["sleep", "infinity"], name=f"bystander-{number}")
-        wait_until(lambda: len(switch.ask("ps")) == 3 + PROGRAMS * scale or None, switch.describe)
+        total = 3 + len(operations.BALANCED) + PROGRAMS * scale
+        wait_until(lambda: len(switch.ask("ps")) == total or None, switch.describe)
         yield dict(zip(("client", "small"), ours, strict=True))
 
 

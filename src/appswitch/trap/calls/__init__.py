@@ -17,7 +17,7 @@ from appswitch.trap.worker import Handler, Worker
 
 def _epoll_create(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Note a new epoll, because replacing one of the program's sockets must then also update its epolls."""
-    program.epolls.on_create()
+    program.epolls.on_create(call.tid)
     program.proceed(call)
 
 
