@@ -5,7 +5,7 @@ SHELL := /bin/bash
   image kubernetes-lab test-kubernetes test-compose test-nomad packages test-packages kernels pythons oldest \
   differential soak reloads cli-reference pictures suites suites-projects compat lint fuzz fuzz-traps bench bench-host bench-workloads bench-cluster \
   bench-secure bench-udp bench-containers bench-kubernetes bench-gateway bench-approaches bench-kernel bench-policy \
-  bench-allow-list bench-app bench-health bench-flows bench-generators sim sim-signing docs clean
+  bench-all bench-detection bench-app bench-health bench-flows bench-generators sim sim-signing docs clean
 
 VENV := .venv
 VENV_PYTHON := $(VENV)/bin/python
@@ -56,8 +56,8 @@ In depth   make compat | suites | differential       Compare with native sockets
 Measure    make bench               Run host and, as root, workloads (gunicorn, PHP-FPM, Go, Node and more)
            make bench WHAT=udp      Run a benchmark beside native and peers; most update a page in docs/
              WHAT: host udp generators policy flows app
-             as root: workloads cluster secure gateway containers kubernetes kernel health approaches allow-list
-           make sim | sim-signing   Simulate up to 5,000 hosts
+             as root: workloads cluster secure gateway containers kubernetes kernel health approaches detection
+           make sim | sim-signing | bench-all        Simulate 5,000 hosts; rewrite all measured pages (root)
 Release    make packages            Build a deb, an rpm, a wheel and an sdist into dist/
            make test-packages       Install them on bare Debian 12 and 13 (root)
            make image               Build the DaemonSet's image and manifest (IMAGE=NAME:TAG)
@@ -298,14 +298,18 @@ fuzz-traps: core
 	@PYTHONPATH=tests:tools $(VENV_PYTHON) -m system.core.fuzz $(FUZZ_SECONDS)
 
 BENCHMARKS := host udp generators policy flows app cluster secure gateway containers kubernetes kernel health approaches \
-  allow-list workloads
+  detection workloads
 bench: $(addprefix bench-,$(filter $(BENCHMARKS),$(WHAT)))
 	@$(if $(filter-out $(BENCHMARKS),$(or $(WHAT),none)),$(error WHAT must be one of: $(BENCHMARKS)),:)
 
+# Run every benchmark that writes a page, the simulator, compat and the suites, in turn (as root; about two hours).
+bench-all: bpf
+	@$(VENV_PYTHON) -m bench.all
+
 # Measure beside native loopback, a bridge, HAProxy, pasta and slirp4netns; writes docs/benchmarks.md.
 bench-host: core
-	@tools/debian-packages.sh iperf nginx-light wrk redis-server redis-tools postgresql iproute2 strace gcc libc6-dev \
-	  dnsmasq-base haproxy passt slirp4netns >/dev/null
+	@tools/debian-packages.sh nginx-light wrk redis-server redis-tools postgresql iproute2 gcc libc6-dev \
+	  haproxy passt slirp4netns >/dev/null
 	@$(VENV_PYTHON) bench/run.py $(BENCH_ARGS)
 
 # Measure gunicorn, PHP-FPM, Go, Node and more beside native and a bridge (as root); writes docs/workload-benchmarks.md.
@@ -319,9 +323,8 @@ bench-workloads: core
 bench-cluster: core
 	@tools/debian-packages.sh iperf iproute2 nginx-light wrk redis-server redis-tools >/dev/null
 	@$(VENV_PYTHON) -m bench.cluster $(BENCH_ARGS)
-	@$(if $(BENCH_ARGS),,$(MAKE) --no-print-directory bench-secure)
 
-# The last part of bench-cluster alone: a secure cluster beside WireGuard and stunnel (as root).
+# Measure a secure cluster beside WireGuard and stunnel (as root); writes a section of docs/cluster-benchmarks.md.
 bench-secure: core
 	@tools/debian-packages.sh iperf3 iproute2 nftables nginx-light stunnel4 wireguard-go wireguard-tools wrk >/dev/null
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.secure $(BENCH_ARGS)
@@ -360,9 +363,10 @@ bench-kernel: bpf
 bench-policy: core
 	@$(VENV_PYTHON) -m bench.policy $(BENCH_ARGS)
 
-# Measure a connect under a long allow list after many lookups (as root).
-bench-allow-list: core
-	@$(VENV_PYTHON) -m bench.allow_list $(BENCH_ARGS)
+# Measure how soon five hosts notice a failure (as root); writes docs/detection.md.
+bench-detection: core
+	@tools/debian-packages.sh iproute2 iptables nftables >/dev/null
+	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.detection $(BENCH_ARGS)
 
 # Measure how long `app up` takes for ten parts, beside a native start.
 bench-app: core
@@ -384,9 +388,8 @@ bench-generators: core
 # Simulate up to 5,000 hosts (about 2 minutes on 2 cores); writes docs/scale.md.
 sim: dev
 	@$(VENV_PYTHON) -m bench.scale $(SIM_ARGS)
-	@$(if $(SIM_ARGS),,$(MAKE) --no-print-directory sim-signing)
 
-# The last part of sim alone: what signatures cost 5,000 hosts.
+# Measure what signatures cost 5,000 hosts; writes a section of docs/scale.md.
 sim-signing: dev
 	@PYTHONPATH=tests $(VENV_PYTHON) -m bench.signing $(SIM_ARGS)
 

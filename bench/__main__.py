@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import sys
 from collections.abc import Callable, Sequence
 
-from . import breakdown, footprint, page, peers, plot, startup, stores, table, throughput, transactions, web
+from . import allow_list, footprint, page, peers, startup, stores, table, transactions, web
 from .lab import Lab
 from .procs import Unavailable
 from .record import Run
 from .report import host
 
 CASES: dict[str, Callable[[Lab], None]] = {
-    throughput.CASE: throughput.run,
     transactions.CASE: transactions.run,
-    breakdown.CASE: breakdown.run,
     web.CASE: web.run,
     stores.CASE: stores.run,
     peers.CASE: peers.run,
@@ -22,6 +21,8 @@ CASES: dict[str, Callable[[Lab], None]] = {
     footprint.CASE: footprint.run,
     table.CASE: table.run,
 }
+if os.geteuid() == 0:
+    CASES[allow_list.CASE] = allow_list.run
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
@@ -34,9 +35,8 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
 
 
 def write(run: Run) -> dict[str, str]:
-    """Return the contents of docs/benchmarks.md and its chart, by file name."""
-    chart = {"benchmarks.svg": plot.svg(run.results)} if run.results.has(throughput.CASE) else {}
-    return {"benchmarks.md": host.markdown(run)} | chart
+    """Return the contents of docs/benchmarks.md, by file name."""
+    return {"benchmarks.md": host.markdown(run)}
 
 
 PAGE = page.Page("benchmarks", list(CASES), measure, write)

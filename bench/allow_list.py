@@ -1,6 +1,6 @@
-"""Measures a connect by an allowed name beside `--egress allow`: `python -m bench.allow_list [--quick]`, as root.
+"""Measures a connect under a long allow list, beside `--egress allow`, and the switch's memory after many lookups.
 
-One program has 10,000 patterns, and looks up 100,000 names first. Everything runs in a new network namespace.
+It needs root. Run as a module, it is the client or the server of that measurement, in a new network namespace.
 """
 
 from __future__ import annotations
@@ -10,22 +10,46 @@ import socket
 import struct
 import subprocess
 import sys
-import tempfile
 import threading
 import time
 import zlib
 from collections.abc import Iterable
+from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
+from typing import NamedTuple
 
-from . import machine
-from .procs import Procs
+from .lab import QUICK, Lab, Settings, wait_listening
+from .namespace import Namespace
+from .procs import Unavailable
 from .switch import Switch
 
+CASE = "allow-list"
+PLAIN, LISTED = "--egress allow", "--egress-allow"
+ROLES = ("relay", "worker")
 SERVER, PORT, RESOLVER = "192.0.2.1", 7000, ("127.0.0.1", 5300)
-#: The numbers of patterns, lookups, rounds, and connects in a round.
-FULL, QUICK = (10_000, 100_000, 41, 500), (100, 200, 3, 20)
-STAGES = 4
+CPU = 0
+_MODULE = (sys.executable, "-m", "bench.allow_list")
+
+
+class Size(NamedTuple):
+    """The size of a run. `stages` has the total numbers of lookups after which connects are timed."""
+
+    patterns: int
+    stages: tuple[int, ...]
+    rounds: int
+    connects: int
+
+
+def size_for(settings: Settings) -> Size:
+    """Return the size of a run with these settings."""
+    if settings.transactions <= QUICK.transactions:
+        return Size(100, (0, 200), 3, 20)
+    return Size(10_000, (0, 25_000, 50_000, 100_000), 21, 500)
+
+
+def cell_name(lookups: int) -> str:
+    return f"{lookups:,} lookups"
 
 
 def look_up(names: Iterable[str]) -> None:
@@ -66,73 +90,66 @@ def serve_dns(sock: socket.socket) -> None:
         sock.sendto(query[:2] + struct.pack("!5H", 0x8180, 1, 1, 0, 0) + question + record, peer)
 
 
-def accept_all(listener: socket.socket) -> None:
+def server() -> None:
+    """Answer lookups, and accept and close connections, until the process is stopped."""
+    resolver = socket.socket(type=socket.SOCK_DGRAM)
+    resolver.bind(RESOLVER)
+    threading.Thread(target=serve_dns, args=(resolver,), daemon=True).start()
+    listener = socket.create_server((SERVER, PORT), backlog=4096)
     while True:
         listener.accept()[0].close()
 
 
-def ask(program: subprocess.Popen[str], line: str) -> float:
+def run(lab: Lab) -> None:
+    """Start the server, a switch and the two clients on one core, and measure each stage."""
+    size, patterns = size_for(lab.settings), lab.folder / "patterns"
+    patterns.write_text("".join(f"*.d{n}.example:{PORT}\n" for n in range(size.patterns)))
+    with ExitStack() as stack:
+        host = Namespace(lab.procs)
+        stack.callback(host.close)
+        host.ip(f"address add {SERVER} dev lo")
+        stack.callback(lab.procs.stop, lab.procs.spawn([*host.enter, *_MODULE, "server"], cpu=CPU))
+        wait_listening(host.pid, PORT)
+        options = "--workers", "1", "--resolver", f"{RESOLVER[0]}:{RESOLVER[1]}"
+        switch = stack.enter_context(Switch(lab.procs, lab.folder / CASE, CPU, "", options, host.enter))
+        clients = {
+            PLAIN: _start_client(switch, stack, "--egress", "allow"),
+            LISTED: _start_client(switch, stack, "--egress-allow", f"@{patterns}"),
+        }
+        for done, total in zip((0, *size.stages), size.stages, strict=False):
+            lab.say(f"{CASE}: {cell_name(total)}")
+            _ask(clients[LISTED], f"look-up {done} {total} {size.patterns}")
+            for name, program in [*clients.items()] * size.rounds:
+                lab.results.add(CASE, cell_name(total), name, _ask(program, f"connect {size.connects}"))
+            for role in ROLES:
+                lab.results.put(CASE, cell_name(total), role, [_resident_mib(switch, role)])
+
+
+def _start_client(switch: Switch, stack: ExitStack, *options: str) -> subprocess.Popen[str]:
+    argv = ["taskset", "-c", str(CPU), *switch.run(*_MODULE, "client", options=options)]
+    env = {**os.environ, **switch.env}
+    program = stack.enter_context(
+        subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env)
+    )
+    stack.callback(program.kill)
+    return program
+
+
+def _ask(program: subprocess.Popen[str], line: str) -> float:
     assert program.stdin is not None
     assert program.stdout is not None
-    print(line, file=program.stdin, flush=True)
-    return float(program.stdout.readline())
+    try:
+        os.write(program.stdin.fileno(), f"{line}\n".encode())
+        return float(program.stdout.readline())
+    except (BrokenPipeError, ValueError):
+        raise Unavailable(f"the client failed at `{line}`") from None
 
 
-def memory(switch: Switch) -> str:
-    """Return the relay's and the workers' resident memory, and the size of the grants' files."""
-    pages = {pid: int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in switch.pids()}
-    roles = switch.pids().items()
-    sizes = [
-        sum(pages.get(pid, 0) for pid, role in roles if role.startswith(kind)) * os.sysconf("SC_PAGE_SIZE")
-        for kind in ("relay", "worker")
-    ]
-    sizes.append(sum(path.stat().st_size for path in (switch.run_dir / "table").glob("grants-*")))
-    return " | ".join(f"{size / 2**20:.1f} MiB" for size in sizes)
-
-
-def measure(switch: Switch, folder: Path, patterns: int, lookups: int, rounds: int, connects: int) -> None:
-    (folder / "list").write_text("".join(f"*.d{n}.example:{PORT}\n" for n in range(patterns)))
-
-    def start(*options: str) -> subprocess.Popen[str]:
-        argv = switch.run(sys.executable, "-m", "bench.allow_list", "client", options=options)
-        env = {**os.environ, **switch.env}
-        return subprocess.Popen(argv, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=env)
-
-    print("| lookups | `--egress allow` | by an allowed name | difference | relay | workers | grants' files |")
-    print("|---|---|---|---|---|---|---|")
-    with start("--egress", "allow") as plain, start("--egress-allow", f"@{folder}/list") as listed:
-        done = 0
-        for total in (lookups * stage // STAGES for stage in range(STAGES + 1)):
-            ask(listed, f"look-up {done} {total} {patterns}")
-            done = total
-            pairs = [[ask(program, f"connect {connects}") for program in (plain, listed)] for _ in range(rounds)]
-            times = " | ".join(f"{median(column) * 1e6:.1f} µs" for column in zip(*pairs, strict=True))
-            difference = median(with_list / without - 1 for without, with_list in pairs)
-            print(f"| {total:,} | {times} | {difference:+.1%} | {memory(switch)} |", flush=True)
-
-
-def main(arguments: list[str]) -> None:
-    if arguments == ["client"]:
-        client()
-        return
-    if "--inside" not in arguments:
-        os.execvp("unshare", ["unshare", "--net", sys.executable, "-m", "bench.allow_list", "--inside", *arguments])
-    for words in ("link set lo up", f"address add {SERVER} dev lo"):
-        subprocess.run(["ip", *words.split()], check=True)
-    resolver, listener = socket.socket(type=socket.SOCK_DGRAM), socket.create_server((SERVER, PORT), backlog=4096)
-    resolver.bind(RESOLVER)
-    for serve, sock in ((serve_dns, resolver), (accept_all, listener)):
-        threading.Thread(target=serve, args=(sock,), daemon=True).start()
-    os.sched_setaffinity(0, {min(os.sched_getaffinity(0))})  # the switch and the clients inherit it
-    options = "--workers", "1", "--resolver", f"{RESOLVER[0]}:{RESOLVER[1]}"
-    print(", ".join(machine.describe().values()))
-    with (
-        tempfile.TemporaryDirectory() as folder,
-        Procs() as procs,
-        Switch(procs, Path(folder, "run"), options=options) as switch,
-    ):
-        measure(switch, Path(folder), *(QUICK if "--quick" in arguments else FULL))
+def _resident_mib(switch: Switch, role: str) -> float:
+    pids = [pid for pid, name in switch.pids().items() if name.startswith(role)]
+    pages = sum(int(Path(f"/proc/{pid}/statm").read_text().split()[1]) for pid in pids)
+    return pages * os.sysconf("SC_PAGE_SIZE") / 2**20
 
 
 if __name__ == "__main__":
-    main(sys.argv[1:])
+    {"client": client, "server": server}[sys.argv[1]]()

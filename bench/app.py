@@ -18,7 +18,7 @@ from . import machine
 from .procs import Procs, Unavailable, until
 from .switch import Switch, command
 
-PARTS, ROUNDS, TARGET = 10, 7, 1.0
+PARTS, ROUNDS = 10, 7
 SHAPES = {"independent": False, "a chain of needs": True}
 PEER = sys.executable, "-I", str(Path(__file__).with_name("peer.py"))
 
@@ -91,14 +91,13 @@ def main(rounds: int) -> None:
                     (time_native_start(ports, is_chain), time_app_up(file, True), time_app_up(file, False))
                 )
     print(", ".join(machine.describe().values()))
-    print(f"Medians of {rounds} rounds. The target is a difference of at most {TARGET:g} s.")
-    print(f"| {PARTS} parts | the switch was | natively | `app up -d` | difference | target |")
-    print("|---|---|---|---|---|---|")
+    print(f"Medians of {rounds} rounds.")
+    print(f"| {PARTS} parts | the switch was | natively | `app up -d` | difference |")
+    print("|---|---|---|---|---|")
     for shape, times in samples.items():
         native, *app_up = map(median, zip(*times, strict=True))
         for state, seconds in zip(("up", "down"), app_up, strict=True):
-            verdict = "met" if seconds - native <= TARGET else "missed"
-            print(f"| {shape} | {state} | {native:.2f} s | {seconds:.2f} s | {seconds - native:+.2f} s | {verdict} |")
+            print(f"| {shape} | {state} | {native:.2f} s | {seconds:.2f} s | {seconds - native:+.2f} s |")
 
 
 if __name__ == "__main__":

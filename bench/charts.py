@@ -17,12 +17,12 @@ if TYPE_CHECKING:
 GREY, SKY, BLUE, GREEN, ORANGE = "#999999", "#56b4e9", "#0072b2", "#009e73", "#d55e00"
 
 
-def figure(title: str, rows: int, columns: int, *, sharey: bool = False) -> Figure:
+def figure(title: str, rows: int, columns: int) -> Figure:
     from matplotlib.figure import Figure  # imported late, to keep the process small while it measures
 
     chart = Figure(figsize=(9.6, 0.6 + 3.4 * rows), layout="constrained")
     chart.suptitle(title, fontweight="bold")
-    for axes in chart.subplots(rows, columns, sharey=sharey, squeeze=False).flat:
+    for axes in chart.subplots(rows, columns, squeeze=False).flat:
         axes.spines[["top", "right"]].set_visible(False)
         axes.grid(axis="y", color="#e4e4e4")
         axes.set_axisbelow(True)

@@ -65,20 +65,16 @@ class Cluster:
         token = first.cli("token").strip()
         env = {self.hosts[index]: {"APPSWITCH_WITHOUT": "core"} for index in PAIRS[Lab.NO_CORE]}
         self.hosts.at_once(lambda host: host.up("--join", token, env=env.get(host)), others)
-        self.await_members(HOSTS)
+        for host in self.hosts:
+            until(lambda host=host: len(host.members("alive")) >= HOSTS, "a joined cluster", _TIMEOUT, 0.1)  # type: ignore[misc]
         self.tables = [Table(f"{host.run_dir}/table", readonly=True) for host in self.hosts]
 
-    def await_members(self, count: int) -> None:
-        """Wait until each of the first `count` hosts sees at least `count` live members."""
-        for host in list(self.hosts)[:count]:
-            until(lambda host=host: len(host.members("alive")) >= count, "a joined cluster", _TIMEOUT, 0.1)  # type: ignore[misc]
-
-    def await_service(self, vip: bytes, port: int, present: bool, hosts: int = HOSTS) -> list[int]:
+    def await_service(self, vip: bytes, port: int, present: bool) -> list[int]:
         """Wait until the service appears in (or leaves) each host's table. Return the times, in monotonic ns."""
-        times = [0] * hosts
+        times = [0] * HOSTS
         deadline = time.monotonic() + _TIMEOUT
         while not all(times):
-            for number, table in enumerate(self.tables[:hosts]):
+            for number, table in enumerate(self.tables):
                 if not times[number] and bool(table.lookup(vip, port)[0]) == present:
                     times[number] = time.monotonic_ns()
             if time.monotonic() > deadline:
@@ -242,27 +238,6 @@ def delayed_link(cluster: Cluster) -> None:
         delay.run(cluster.lab, hosts)
 
 
-def failure(cluster: Cluster, times: int) -> None:
-    """Kill a host as a power cut would, and measure the time until all other hosts have removed its services."""
-    *_, last = cluster.hosts
-    vip = pack("10.99.0.3")
-    timings = []
-    for _ in range(times):
-        actor = _start_actor(cluster, last, "10.99.0.3")
-        actor("l = listen(80)")
-        cluster.await_service(vip, 80, True)
-        started_at = time.monotonic_ns()
-        last.kill()
-        timings.append((max(cluster.await_service(vip, 80, False, HOSTS - 1)) - started_at) / 1e9)
-        actor.close()
-        token = cluster.hosts[0].cli("token").strip()
-        cluster.tables.pop().close()
-        last.up("--join", token)
-        cluster.tables.append(Table(f"{last.run_dir}/table", readonly=True))
-        cluster.await_members(HOSTS)
-    cluster.lab.results.put("failure", "killed host", APPSWITCH, timings)
-
-
 def idle(cluster: Cluster, seconds: float) -> None:
     """Measure what an idle cluster costs each host in CPU time and in bytes sent."""
     hosts = list(cluster.hosts)
@@ -297,7 +272,6 @@ CASES: dict[str, Callable[[Cluster], None]] = {
     "between": between_two,
     "busy": busy,
     delay.CASE: delayed_link,
-    "failure": lambda cluster: failure(cluster, cluster.lab.settings.deaths),
     "idle": lambda cluster: idle(cluster, 3 * cluster.lab.settings.idle_s),  # tables are compared every 30 s
 }
 

@@ -1,96 +1,93 @@
-"""Measures how soon a cluster of five hosts notices that one of them has died, hangs, is slow or is cut off.
+"""`make bench-detection`: measures how soon five hosts notice that one of them has died, hangs, is slow or is cut off.
 
-`python -m bench.detection [--timings KIND] [--runs N] [CASE]…` prints the figures of docs/detection.md: the median,
-minimum and maximum of all runs (inf: not within two minutes). Each run gets a new cluster. The hosts are network
-namespaces on a bridge (tests/support/hosts.py), so this needs root.
+It writes docs/detection.md. It uses the tests' hosts, which are network namespaces, so tests/ must be on PYTHONPATH.
 """
 
 from __future__ import annotations
 
-import argparse
 import contextlib
-import math
 import os
 import signal
-import statistics
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from appswitch.table.store import Table
-
-from .lab import HERE
-from .switch import command
-
-sys.path.insert(0, str(HERE.parent / "tests"))
-
 from support.delay import delaying
 from support.hosts import Host, Hosts
 
-_HOSTS, _TIMEOUT, _POLL_INTERVAL = 5, 120.0, 0.01
+from . import page
+from .lab import Lab, need
+from .procs import Unavailable, until
+from .report import detection as report
+from .report.detection import FAILED, ISOLATED, RECOVERED, SUSPECT
+from .switch import command
+
+_HOSTS, _TIMEOUT, _POLL_INTERVAL = 5, 120.0, 0.02
 
 Figures = dict[str, float]
 
 
 class Scenario:
-    """A running cluster. The fault is injected into the host `last`."""
+    """A running cluster. The fault is injected into the host `last`, and false alarms are counted for `window` s."""
 
-    def __init__(self, timings: str) -> None:
-        self.hosts = Hosts(_HOSTS, lambda person: Path(command()))
+    def __init__(self, stack: contextlib.ExitStack, timings: str, window: float) -> None:
+        self.hosts = stack.enter_context(contextlib.closing(Hosts(_HOSTS, lambda person: Path(command()))))
         self.hosts.up("--timings", timings)
         *self.others, self.last = self.hosts
-        self._tables = {host: Table(str(host.run_dir / "table"), readonly=True) for host in self.hosts}
+        self.window = window
+        self._tables = {}
+        for host in self.hosts:
+            stack.callback(host.namespace.pass_all)
+            self._tables[host] = Table(str(host.run_dir / "table"), readonly=True)
+            stack.callback(self._tables[host].close)
 
-    def state_seen_by(self, host: Host, other: Host) -> str:
-        return next(
-            (row["state"] for row in self._tables[host].members().values() if row["address"] == other.address), "-"
-        )
+    def _states(self, observer: Host) -> dict[str, str]:
+        """Return the state of each member as `observer` sees it, by address."""
+        return {row["address"]: row["state"] for row in self._tables[observer].members().values()}
 
     def time_until(
-        self, label: str, state: str, since: float, observers: list[Host] | None = None, subject: Host | None = None
-    ) -> Figures:
-        """Return the seconds until the first and the last host of `observers` see `subject` in `state`."""
-        waiting = dict.fromkeys(observers or self.others)
-        first = last = math.inf
-        while waiting and (now := time.monotonic() - since) <= _TIMEOUT:
-            for host in [host for host in waiting if self.state_seen_by(host, subject or self.last) == state]:
-                first = min(first, now)
-                del waiting[host]
-                last = math.inf if waiting else now
-            time.sleep(_POLL_INTERVAL)
-        return {f"{label}, first (s)": first, f"{label}, last (s)": last}
+        self, state: str, since: float, observers: Sequence[Host] = (), subjects: Sequence[Host] = ()
+    ) -> float:
+        """Return the seconds until each observer has seen each subject in `state`. By default, `last` is observed."""
+        waiting = {(host, other) for host in observers or self.others for other in subjects or [self.last]}
 
-    def count_alarms(self, seconds: float) -> Figures:
-        """Count how often any host marks another as failed or as suspect during `seconds`."""
-        counts = {"failed": 0, "suspect": 0}
-        before: dict[tuple[Host, Host], str] = {}
-        end = time.monotonic() + seconds
+        def all_have_seen() -> bool:
+            waiting.difference_update([pair for pair in waiting if self._states(pair[0]).get(pair[1].address) == state])
+            return not waiting
+
+        until(all_have_seen, f"the change to {state}", _TIMEOUT, _POLL_INTERVAL)
+        return time.monotonic() - since
+
+    def count_alarms(self) -> Figures:
+        """Count how often any host marks another as failed or as suspect."""
+        counts = {FAILED: 0.0, SUSPECT: 0.0}
+        before: set[tuple[Host, str, str]] = set()
+        end = time.monotonic() + self.window
         while time.monotonic() < end:
-            for host in self.hosts:
-                for other in self.hosts:
-                    state = self.state_seen_by(host, other)
-                    if state != before.get((host, other)) and state in counts:
-                        counts[state] += 1
-                    before[host, other] = state
-            time.sleep(5 * _POLL_INTERVAL)
-        return {f"times {state} in {seconds:g} s": float(count) for state, count in counts.items()}
-
-    def close(self) -> None:
-        for table in self._tables.values():
-            table.close()
-        self.hosts.close()
+            now = {(host, *member) for host in self.hosts for member in self._states(host).items()}
+            for _, _, state in now - before:
+                if state in counts:
+                    counts[state] += 1
+            before = now
+            time.sleep(_POLL_INTERVAL)
+        return counts
 
 
 def kill(scenario: Scenario) -> Figures:
     scenario.last.kill()
-    return scenario.time_until("failed", "failed", time.monotonic())
+    return {FAILED: scenario.time_until(FAILED, time.monotonic())}
 
 
 def down(scenario: Scenario) -> Figures:
     start = time.monotonic()
-    scenario.last.control("down")
-    return scenario.time_until("left", "left", start)
+    with ThreadPoolExecutor(1) as pool:  # the others may notice before the command returns
+        stopped = pool.submit(scenario.last.control, "down")
+        seconds = scenario.time_until(report.LEFT, start)
+        stopped.result()
+    return {report.LEFT: seconds}
 
 
 @contextlib.contextmanager
@@ -106,102 +103,103 @@ def _stopped(pids: list[int]) -> Iterator[None]:
 
 def hang(scenario: Scenario) -> Figures:
     with _stopped(scenario.last.processes()):
-        noticed = scenario.time_until("failed", "failed", time.monotonic())
-    return noticed | scenario.time_until("going on: alive again", "alive", time.monotonic())
+        failed = scenario.time_until(FAILED, time.monotonic())
+    return {FAILED: failed, RECOVERED: scenario.time_until("alive", time.monotonic())}
 
 
 def short_hang(scenario: Scenario) -> Figures:
     """Stop the host for less time than it takes to be marked as failed."""
-    with _stopped(scenario.last.processes()):
-        time.sleep(2.0)
-    return scenario.count_alarms(15)
+    with ThreadPoolExecutor(1) as pool:
+        counts = pool.submit(scenario.count_alarms)
+        with _stopped(scenario.last.processes()):
+            time.sleep(2.0)
+        return counts.result()
 
 
 def slow(scenario: Scenario) -> Figures:
     with delaying(scenario.last.namespace, 0.05, 0.15):
-        return scenario.count_alarms(60)
+        return scenario.count_alarms()
 
 
 def slower(scenario: Scenario) -> Figures:
     with delaying(scenario.last.namespace, 0.4, 0.8):
-        return scenario.count_alarms(60)
+        return scenario.count_alarms()
 
 
 def loss(scenario: Scenario) -> Figures:
     for host in scenario.hosts:
         host.namespace.drop("numgen random mod 100 < 30")
-    return scenario.count_alarms(60)
+    return scenario.count_alarms()
 
 
 def one_pair(scenario: Scenario) -> Figures:
     scenario.last.namespace.drop(f"ip saddr {scenario.others[0].address}")
-    return scenario.count_alarms(60)
+    return scenario.count_alarms()
 
 
-def deaf(scenario: Scenario) -> Figures:
+def no_input(scenario: Scenario) -> Figures:
     """Drop all TCP and UDP packets that the host receives."""
     scenario.last.namespace.drop("meta l4proto { tcp, udp }")
-    start = time.monotonic()
-    return scenario.time_until("failed", "failed", start) | _all_dead(scenario, start)
+    return _time_isolation(scenario)
 
 
-def mute(scenario: Scenario) -> Figures:
+def no_output(scenario: Scenario) -> Figures:
     """Drop all packets that the host sends."""
     for host in scenario.others:
         host.namespace.drop(f"ip saddr {scenario.last.address}")
+    return _time_isolation(scenario)
+
+
+def _time_isolation(scenario: Scenario) -> Figures:
+    """Return the seconds until the others mark the host as failed, and until it marks all of them as failed."""
     start = time.monotonic()
-    return scenario.time_until("failed", "failed", start) | _all_dead(scenario, start)
-
-
-def _all_dead(scenario: Scenario, start: float) -> Figures:
-    """Return the seconds until the faulty host itself has marked all the others as failed."""
-    times = [scenario.time_until("", "failed", start, [scenario.last], other) for other in scenario.others]
-    return {"it takes the last other for dead (s)": max(*(max(figures.values()) for figures in times))}
+    failed = scenario.time_until(FAILED, start)
+    return {FAILED: failed, ISOLATED: scenario.time_until(FAILED, start, [scenario.last], scenario.others)}
 
 
 def split(scenario: Scenario) -> Figures:
     near, far = scenario.others[:2], [*scenario.others[2:], scenario.last]
     scenario.hosts.split(near, far)
-    start = time.monotonic()
-    failed = [scenario.time_until("", "failed", start, near, other) for other in far]
+    failed = scenario.time_until(FAILED, time.monotonic(), near, far)
     scenario.hosts.heal()
-    start = time.monotonic()
-    healed = [scenario.time_until("", "alive", start, near, other) for other in far]
-    return {
-        "two have lost all three (s)": max(*(max(figures.values()) for figures in failed)),
-        "healed: all alive (s)": max(*(max(figures.values()) for figures in healed)),
-    }
+    return {FAILED: failed, RECOVERED: scenario.time_until("alive", time.monotonic(), near, far)}
 
 
-CASES: dict[str, Callable[[Scenario], Figures]] = {
-    case.__name__: case for case in (kill, down, hang, short_hang, slow, slower, loss, one_pair, deaf, mute, split)
-}
+#: The fault and the value of `--timings` for each case.
+CASES: dict[str, tuple[Callable[[Scenario], Figures], str]] = {
+    fault.__name__.replace("_", "-"): (fault, "lan")
+    for fault in (short_hang, slow, slower, loss, one_pair, no_input, no_output, split, kill, down, hang)
+} | {f"kill-{timings}": (kill, timings) for timings in ("wan", "local")}
 
 
-def measure(name: str, timings: str) -> Figures:
-    """Run a case once, on a new cluster."""
-    scenario = Scenario(timings)
+def measure(lab: Lab, cases: Sequence[str]) -> None:
+    """Run each case several times, each time on a new cluster."""
+    if os.geteuid() != 0:
+        raise Unavailable("network namespaces need root: run this with sudo")
+    need("ip", "nft", "iptables")
+
+    def run(case: str) -> Figures:
+        lab.say(case)
+        fault, timings = CASES[case]
+        with contextlib.ExitStack() as stack:
+            return fault(Scenario(stack, timings, report.window(lab.settings)))
+
+    pool = ThreadPoolExecutor(report.CLUSTERS)
     try:
-        return CASES[name](scenario)
+        runs = {case: [pool.submit(run, case) for _ in range(report.runs(lab.settings))] for case in cases}
+        for case, futures in runs.items():
+            try:
+                samples = [future.result() for future in futures]
+            except (Unavailable, AssertionError) as error:
+                lab.skip(report.CASE, [case], "all", " ".join(str(error).split())[:300])
+                continue
+            for name in samples[0]:
+                lab.results.put(report.CASE, case, name, [sample[name] for sample in samples])
     finally:
-        for host in scenario.hosts:
-            host.namespace.pass_all()
-        scenario.close()
+        pool.shutdown(cancel_futures=True)
 
 
-def main() -> None:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--timings", default="lan")
-    parser.add_argument("--runs", type=int, default=5)
-    parser.add_argument("cases", nargs="*", choices=[*CASES, []])
-    arguments = parser.parse_args()
-    for name in arguments.cases or CASES:
-        runs = [measure(name, arguments.timings) for _ in range(arguments.runs)]
-        for figure in runs[0]:
-            values = [run[figure] for run in runs]
-            median, minimum, maximum = statistics.median(values), min(values), max(values)
-            print(f"{arguments.timings}, {name}, {figure}: {median:.1f} ({minimum:.1f} to {maximum:.1f})", flush=True)
-
+PAGE = page.Page(report.NAME, list(CASES), measure, report.files)
 
 if __name__ == "__main__":
-    main()
+    sys.exit(page.main(PAGE))

@@ -44,12 +44,6 @@ class Route:
     port_offset: int = 0
 
 
-def direct(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
-    """Put the client and the server on one loopback, with no forwarder."""
-    host = _namespace(lab, stack)
-    return Route(host, host)
-
-
 def haproxy(lab: Lab, stack: ExitStack, ports: Sequence[int]) -> Route:
     """Put two HAProxy sidecars in TCP mode, the client's and the server's, between them on one loopback."""
     need("haproxy")

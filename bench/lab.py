@@ -47,7 +47,7 @@ class Settings:
     listeners: int = 100
     """The number of new listeners whose propagation to all hosts of a cluster is timed."""
     deaths: int = 3
-    """How often a host of the cluster is killed."""
+    """The maximum number of runs of each case of failure detection."""
 
 
 FULL = Settings()

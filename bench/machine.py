@@ -15,32 +15,51 @@ from .switch import command
 
 IDLE = "Idle cores before the run"
 """The label of a row whose value looks like `1.98 of 2`."""
+BACKGROUND_CORES = 0.1
+"""A machine counts as idle if at most this many cores are busy."""
+DIRTY = "-dirty"
+_SETTLE_SECONDS = 4
 
 
-def describe() -> dict[str, str]:
-    """Return the description by label. An unknown value is omitted, or reads `not installed`."""
-    cpus = sorted(os.sched_getaffinity(0))
-    _, idle = with_idle_cores(lambda: time.sleep(1))
+def identify() -> dict[str, str]:
+    """Return the description of the machine and of AppSwitch's version, by label. An unknown value is omitted."""
     rows = [
-        ("Processor", f"{_cpu_model()}, {len(cpus)} cores usable"),
+        ("Processor", f"{_cpu_model()}, {len(os.sched_getaffinity(0))} cores usable"),
         ("Hypervisor", _hypervisor()),
         ("Memory", f"{_memory_gib():.1f} GiB"),
         ("Kernel", f"{platform.system()} {platform.release()} ({platform.machine()})"),
         ("Distribution", platform.freedesktop_os_release().get("PRETTY_NAME", "unknown")),
+        ("Python", platform.python_version()),
+        ("AppSwitch", _version([command(), "version"]).removeprefix("appswitch ")),
+        ("Commit", commit()),
+    ]
+    return {name: value for name, value in rows if value}
+
+
+def describe() -> dict[str, str]:
+    """Return the result of `identify`, with the machine's load and the versions of the tools."""
+    rows = [
         ("net.core.wmem_max", f"{_read('/proc/sys/net/core/wmem_max')} bytes"),
         ("User", "root" if os.geteuid() == 0 else "ordinary user"),
         ("Load average at the start", " ".join(f"{load:.2f}" for load in os.getloadavg())),
-        (IDLE, f"{idle:.2f} of {len(cpus)}"),
-        ("Python", platform.python_version()),
-        ("AppSwitch", _version([command(), "version"]).removeprefix("appswitch ")),
-        ("Commit", _commit()),
+        (IDLE, _idle_cores()),
         ("iperf", _version(["iperf", "-v"])),
         ("nginx", _version(["nginx", "-v"]).removeprefix("nginx version: ")),
         ("wrk", _version(["wrk", "-v"]).split(" Copyright")[0].removeprefix("wrk ")),
         *((name, _package_version(name.lower())) for name in ("HAProxy", "passt", "slirp4netns")),
         ("C compiler", _version(["gcc", "--version"])),
     ]
-    return {name: value for name, value in rows if value}
+    return identify() | {name: value for name, value in rows if value}
+
+
+def _idle_cores() -> str:
+    """Return the value of the row IDLE, after waiting briefly for the remains of a build or an earlier run to end."""
+    cores = len(os.sched_getaffinity(0))
+    for _ in range(_SETTLE_SECONDS):
+        _, idle = with_idle_cores(lambda: time.sleep(1))
+        if cores - idle <= BACKGROUND_CORES:
+            break
+    return f"{idle:.2f} of {cores}"
 
 
 def version_number(argv: list[str]) -> str:
@@ -49,13 +68,21 @@ def version_number(argv: list[str]) -> str:
     return found[0] if found else "unknown"
 
 
-def _commit() -> str:
-    """Return the commit that is being measured, or "" outside a repository."""
-    git = ["git", "-C", str(Path(__file__).parent), "describe", "--always", "--dirty"]
+def commit(root: Path = Path(__file__).parent.parent) -> str:
+    """Return the commit that is being measured, or "" outside a repository.
+
+    It ends in `-dirty` if a tracked file has changed. Files in docs/ do not count, because benchmarks rewrite them.
+    """
+
+    def git(*args: str) -> str:
+        return subprocess.run(["git", "-C", root, *args], capture_output=True, text=True, timeout=60).stdout.strip()
+
     try:
-        return subprocess.run(git, capture_output=True, text=True, timeout=10).stdout.strip()
+        head = git("rev-parse", "--short", "HEAD")
+        changes = git("status", "--porcelain", "--untracked-files=no", "--", ":(exclude)docs")
     except (OSError, subprocess.TimeoutExpired):
         return ""
+    return head + DIRTY if head and changes else head
 
 
 def _package_version(package: str) -> str:

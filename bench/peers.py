@@ -12,7 +12,7 @@ from .lab import Lab, need, wait_listening
 CASE = "peers"
 NGINX_NEW, NGINX_KEPT, REDIS_NEW = "nginx, new connections", "nginx, kept connections", "Redis, new connections"
 CELLS = (NGINX_NEW, NGINX_KEPT, REDIS_NEW)
-NATIVE, APPSWITCH = web.NATIVE, Lab.APPSWITCH
+APPSWITCH = Lab.APPSWITCH
 PORTS = {"nginx": web.PORT, "redis": stores.REDIS_PORT}
 
 Measure = Callable[[str], float]
@@ -26,11 +26,10 @@ PEERS: dict[str, Connect] = {
 
 
 def run(lab: Lab) -> None:
-    """Measure native loopback, AppSwitch and each alternative in turn."""
+    """Measure AppSwitch and each alternative in turn."""
     need("nginx", "wrk", "redis-server", "redis-benchmark")
     with ExitStack() as stack:
         variants: dict[str, Measure] = {}
-        lab.offer(variants, CASE, CELLS, NATIVE, partial(_forwarded, lab, "native", forwarders.direct), stack)
         lab.offer(variants, CASE, CELLS, APPSWITCH, partial(_appswitch, lab), stack)
         for name, connect in PEERS.items():
             lab.offer(variants, CASE, CELLS, name, partial(_forwarded, lab, name.split()[-1], connect), stack)

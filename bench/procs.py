@@ -118,13 +118,11 @@ class Procs:
         seconds: float = 30.0,
         env: Mapping[str, str] | None = None,
         cpu: int | None = None,
-        must_print: bool = False,
         name: str = "",
     ) -> str:
         """Run a program to completion and return its standard output.
 
-        Raises Unavailable if it fails, cannot be started or takes longer than `seconds`. With `must_print`, empty
-        output is a failure too, because iperf 2 exits with 0 even if it could not connect. Messages call the
+        Raises Unavailable if it fails, cannot be started or takes longer than `seconds`. Messages call the
         program `name`, or by its first two words.
         """
         name = name or " ".join([Path(argv[0]).name, *argv[1:2]])
@@ -140,10 +138,7 @@ class Procs:
                 self.stop(proc)
             if code:
                 raise Unavailable(f"`{name}` failed ({_describe_exit(code)}): {brief(err.read_text(errors='replace'))}")
-            text = out.read_text(errors="replace")
-            if must_print and not text.strip():
-                raise Unavailable(f"`{name}` failed: {brief(err.read_text(errors='replace'))}")
-            return text
+            return out.read_text(errors="replace")
 
 
 def _wait(proc: subprocess.Popen[bytes], seconds: float) -> int:

@@ -92,9 +92,10 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="up to 100 hosts, fewer repetitions")
     parser.add_argument("--again", action="store_true", help="simulate nothing: the page of the last run")
     parser.add_argument("--workers", type=int, default=min(2, os.cpu_count() or 1))
-    parser.add_argument("--write", type=Path, default=ROOT / "docs", metavar="DIR")
+    parser.add_argument("--write", type=Path, metavar="DIR", help="default: docs; with --quick, build/bench")
     options = parser.parse_args()
-    results_file = RESULTS_DIR / "scale.json"
+    options.write = options.write or (RESULTS_DIR if options.quick else ROOT / "docs")
+    results_file = RESULTS_DIR / f"scale{'-part' if options.quick else ''}.json"
     if not options.again:
         try:
             run = simulate(options.quick, options.workers)

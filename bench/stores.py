@@ -13,19 +13,15 @@ from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
 
-from . import names
 from .bridge import SERVER_ADDRESS, Bridge
 from .lab import Lab, free_port, need, wait_listening
-from .namespace import Namespace
 from .procs import Unavailable
 from .stats import Load
 
 CASE = "stores"
-REDIS, PIPELINED, REDIS_NEW = "redis, GET", "redis, GET, 16 pipelined", "redis, GET, new connection for each"
-REDIS_BY_ADDRESS = "redis, the same by address"
-PG, PG_NEW = "pgbench -S", "pgbench -S, new connection for each"
-REDIS_CELLS, PG_CELLS = (REDIS, PIPELINED, REDIS_BY_ADDRESS), (PG, PG_NEW)
-CELLS = (REDIS, PIPELINED, REDIS_NEW, REDIS_BY_ADDRESS, *PG_CELLS)
+REDIS, PIPELINED, REDIS_NEW = REDIS_CELLS = "Redis, kept connections", "Redis, 16 pipelined", "Redis, new connections"
+PG, PG_NEW = PG_CELLS = "PostgreSQL, kept connections", "PostgreSQL, new connections"
+CELLS = (*REDIS_CELLS, *PG_CELLS)
 NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 CLIENTS = 16
 PG_CLIENTS = 4
@@ -63,7 +59,6 @@ def parse_pgbench(text: str) -> float:
 def run(lab: Lab) -> None:
     """Measure both stores, native, over a bridge and under AppSwitch."""
     _compare(lab, REDIS_CELLS, redis(lab), REDIS_PORT, _ask_redis)
-    _compare(lab, [REDIS_NEW], redis(lab), REDIS_PORT, _ask_redis, by_name=True)
     try:
         database = _database(lab)
     except Unavailable as error:
@@ -73,9 +68,9 @@ def run(lab: Lab) -> None:
     _compare(lab, PG_CELLS, database, PG_PORT, _ask_postgres)
 
 
-def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask, *, by_name: bool = False) -> None:
-    """Measure the cells. Every variant's client calls the server's address, or every variant's looks its name up."""
-    kind = cells[0].partition(",")[0].split()[0]
+def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask) -> None:
+    """Measure the cells. Every variant's client calls the server's address, so none makes a lookup."""
+    kind = cells[0].partition(",")[0].lower()
     service = f"bench-{kind}"
 
     def errors(name: str) -> Path:
@@ -87,15 +82,11 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
         process = lab.procs.spawn([*enter_server, *server(address, at)], err=errors(name))
         cleanup.callback(lab.procs.stop, process)
         wait_listening(process.pid, at)
-        if by_name:
-            names.serve(lab, cleanup, enter_server, {service: address})
-            enter_client = [*enter_client, *names.resolver(lab, address)]
         client = ask(lab, lambda argv: lab.procs.run([*enter_client, *argv]), at)
-        return lambda cell: client(cell, service if by_name else address)
+        return lambda cell: client(cell, address)
 
     def native(cleanup: ExitStack) -> Measure:
-        enter = Namespace(lab.procs).enter if by_name else []  # dnsmasq needs port 53
-        return unswitched(cleanup, "native", (enter, enter), "127.0.0.1", free_port())
+        return unswitched(cleanup, "native", ([], []), "127.0.0.1", free_port())
 
     def bridged(cleanup: ExitStack) -> Measure:
         bridge = Bridge(lab.procs)
@@ -107,7 +98,7 @@ def _compare(lab: Lab, cells: Sequence[str], server: Serve, port: int, ask: Ask,
         process = lab.procs.spawn(argv, err=errors("own"), env=switch.env)
         cleanup.callback(lab.procs.stop, process)
         switch.wait_service(service, process)
-        host = service if by_name else switch.address(service)
+        host = switch.address(service)
         client = ask(lab, lambda argv: lab.procs.run(switch.run(*argv), env=switch.env), port)
         return lambda cell: client(cell, host)
 

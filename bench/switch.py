@@ -99,13 +99,6 @@ class Switch:
         result: dict[str, Any] = answer
         return result
 
-    def traps(self) -> int:
-        """Return the number of trapped system calls that the switch has answered."""
-        value = self.status().get("traps")
-        if not isinstance(value, int):
-            raise Unavailable("`appswitch status` does not tell the number of traps")
-        return value
-
     def pids(self) -> dict[int, str]:
         """Return the role of each of the switch's processes, by pid."""
         rows = self.status().get("processes") or []

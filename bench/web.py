@@ -1,4 +1,4 @@
-"""Measures nginx's requests per second with wrk: directly and as a reverse proxy, with and without keep-alive."""
+"""Runs nginx and wrk for the benchmarks, and measures nginx as a reverse proxy."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ from .procs import Unavailable
 from .stats import Load
 
 CASE = "http"
-NEW, KEEP_ALIVE = "new connection for each", "keep-alive"
-PROXY_NEW, PROXY_KEEP_ALIVE = "reverse proxy, new connection for each", "reverse proxy, keep-alive"
-CELLS = (NEW, KEEP_ALIVE, PROXY_NEW, PROXY_KEEP_ALIVE)
+NEW, KEPT = CELLS = "nginx as a proxy, new connections", "nginx as a proxy, kept connections"
 NATIVE, BRIDGE, APPSWITCH = "native loopback", "veth + bridge", Lab.APPSWITCH
 SERVICE, PROXY = "bench-nginx", "bench-proxy"
 PORT = 8080
@@ -99,11 +97,6 @@ def nginx(lab: Lab, name: str, listen: str, upstream: str = "", *, location: str
     return ["nginx", "-e", "stderr", "-p", str(folder), "-c", str(config)]
 
 
-def _wrk(lab: Lab, cell: str, server: str, proxy: str) -> list[str]:
-    host = proxy if cell in (PROXY_NEW, PROXY_KEEP_ALIVE) else server
-    return wrk(lab, host, keep_alive=cell in (KEEP_ALIVE, PROXY_KEEP_ALIVE))
-
-
 def wrk(lab: Lab, host: str, *, keep_alive: bool, connections: int = CONNECTIONS) -> list[str]:
     """Return the command line of one wrk run."""
     header = [] if keep_alive else ["-H", "Connection: close"]
@@ -125,7 +118,7 @@ def _native(lab: Lab, cleanup: ExitStack) -> Measure:
         cleanup.callback(lab.procs.stop, server)
         wait_listening(server.pid, port)
         hosts.append(f"127.0.0.1:{port}")
-    return lambda cell: parse(lab.procs.run(_wrk(lab, cell, *hosts)))
+    return lambda cell: parse(lab.procs.run(wrk(lab, hosts[1], keep_alive=cell == KEPT)))
 
 
 def _bridge(lab: Lab, cleanup: ExitStack) -> Measure:
@@ -137,7 +130,7 @@ def _bridge(lab: Lab, cleanup: ExitStack) -> Measure:
         server = lab.procs.spawn([*bridge.ends[index], *argv], err=_errors(lab, name))
         cleanup.callback(lab.procs.stop, server)
         wait_listening(server.pid, PORT)
-    return lambda cell: parse(lab.procs.run([*bridge.client, *_wrk(lab, cell, *hosts)]))
+    return lambda cell: parse(lab.procs.run([*bridge.client, *wrk(lab, hosts[1], keep_alive=cell == KEPT)]))
 
 
 def _appswitch(lab: Lab, without: str, cleanup: ExitStack) -> Measure:
@@ -147,4 +140,4 @@ def _appswitch(lab: Lab, without: str, cleanup: ExitStack) -> Measure:
         server = lab.procs.spawn(argv, err=_errors(lab, name), env=switch.env)
         cleanup.callback(lab.procs.stop, server)
         switch.wait_service(name, server)
-    return lambda cell: parse(lab.procs.run(switch.run(*_wrk(lab, cell, SERVICE, PROXY)), env=switch.env))
+    return lambda cell: parse(lab.procs.run(switch.run(*wrk(lab, PROXY, keep_alive=cell == KEPT)), env=switch.env))

@@ -108,4 +108,4 @@ NAT on top of routed addresses or an overlay, which preserves the caller's addre
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text)}
+    return {f"{NAME}.md": reflow(text) + "\n"}

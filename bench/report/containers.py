@@ -29,9 +29,9 @@ Two containers on a Docker bridge network, and two on the same network with `--r
 its server by name, and TIME_WAIT is off. Processor time is that of the whole machine. {TRAPS_LEGEND}
 {made(run, "make bench-containers", NAME)}
 ## Throughput
+
 iperf 2 by the size of its writes, as in Figure 3 of [the paper](concepts.md#terms-of-the-paper), which finds
-"several times" the bridge's rate. Here
-it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
+"several times" the bridge's rate. Here it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
 
 ![Rate and processor time by the size of a write]({NAME}.svg)
 
@@ -48,7 +48,7 @@ it is {span(_ratio(results, THROUGHPUT, size) for size in SIZES)} times.
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text), f"{NAME}.svg": _plot(results)}
+    return {f"{NAME}.md": reflow(text) + "\n", f"{NAME}.svg": _plot(results)}
 
 
 def _ratio(results: Results, case: str, cell: str) -> float | None:

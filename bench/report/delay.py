@@ -24,15 +24,15 @@ def section(results: Results) -> str:
         for cell in CELLS
     ]
     return f"""
-## What does a new connection cost over a link with delay?
+## A link with delay
 
 {table(["connections/s", *VARIANTS, "÷ native", IDLE_CORES, "workers, µs each"], rows)}
 
 Two more hosts are joined by a link with a round trip of {2 * ONE_WAY_US / 1000:g} ms, so the answer to a SYN arrives
 after the call that sent it, as on a real network. *Blocking*: one client connects, exchanges a byte and closes; the
-rate is that of its median. *Non-blocking*: wrk with {CONNECTIONS} connections at a time, and nginx. Each connection
-takes two round trips, which limits both rates: the workers' time shows the cost better than the ratio does.
-All instances are on the other host; natively there is always one.
+rate follows from its median time. *Non-blocking*: wrk with {CONNECTIONS} connections at a time, and nginx.
+Each connection takes two round trips, which limits both rates: the workers' time shows the cost better than the ratio
+does. All instances are on the other host; natively there is always one.
 *Workers*: the processor time of both hosts' workers. *Idle cores*: native / AppSwitch.
 
 {_link(results)}

@@ -31,35 +31,41 @@ def files(run: Run) -> dict[str, str]:
         for theirs in (HAPROXY, EXPOSED)
         for ours in (GATEWAY, NO_CORE)
     ]
-    memory = [[name, *(figure(results.median(MEMORY, str(n), name), 0) for n in COUNTS)] for name in (HAPROXY, GATEWAY)]
+    counts = [count for count in COUNTS if results.median(MEMORY, str(count), GATEWAY) is not None]
+    memory = [[name, *(figure(results.median(MEMORY, str(n), name), 0) for n in counts)] for name in (HAPROXY, GATEWAY)]
     egress = [
         [name, *(spread(results.get(EGRESS, cell, name)) for cell in (ALL_CONNECTED, STALL))]
         for name in (NATIVE, BY_GATEWAY)
     ]
     text = f"""
-# A gateway, measured
-A client outside reaches iperf 2 and nginx on an inner host. Between them stands a gateway, or HAProxy in TCP mode with
-one thread and `splice-auto`. HAProxy leads to plain servers, or to servers under AppSwitch with `--expose`. All hosts
-are namespaces of one machine, and share its processors. The compiled core works on the server's host only.
+# Gateways, measured
+
+A client outside reaches iperf 2 and nginx on an inner host. The traffic passes through a gateway, or through HAProxy in
+TCP mode with one thread and `splice-auto`. HAProxy forwards to
+plain servers, or to servers under AppSwitch with `--expose`. All hosts
+are namespaces of one machine, and share its processors. *Without the core*: the server's host runs without the compiled
+core. The gateway itself never uses it.
 {made(run, "make bench-gateway", NAME)}
 ## Speed
+
 {table(["", *CELLS], speed)}
 
 {table(["", *CELLS], times)}
 
 ## Egress over a slow link
+
 An asyncio program opens {CONNECTS} connections at once. The link between its host and the gateway has a round trip of
 {ROUND_TRIP * 1000:.0f} ms, and the destination is next to the gateway.
-A connect through a gateway takes two round trips.
 
 {table(["", ALL_CONNECTED, STALL], egress)}
 
 ## Memory
-MiB that the process has resident, by its idle connections. The kernel's sockets are not counted. A connection takes
-two descriptors, so the machine's hard limit of open files says how many can be measured.
 
-{table(["", *(f"{count:,}" for count in COUNTS)], memory)}
+The resident memory of the process in MiB, by the number of idle connections. Kernel memory is not counted. A connection
+takes two descriptors, so the machine's hard limit on open files sets the last column.
+
+{table(["", *(f"{count:,}" for count in counts)], memory)}
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text)}
+    return {f"{NAME}.md": reflow(text) + "\n"}

@@ -4,28 +4,22 @@ from __future__ import annotations
 
 from ..record import Run
 from ..stats import Results
-from .tables import load_before, machine, reflow, spread, table
+from .tables import gaps, made, reflow, spread, table
 
 NAME = "kernel-benchmarks"
 NATIVE, BRIDGE, DEFAULT, KERNEL, FALLBACK = "native", "bridge", "default", "kernel", "fallback"
 ONE_HOST, TWO_HOSTS = "one-host", "two-hosts"
 NGINX, REDIS, KEPT = "nginx", "Redis", "nginx, kept connections"
-CASES = {ONE_HOST: (NGINX, REDIS, KEPT), TWO_HOSTS: (NGINX, REDIS)}
+CASES = {ONE_HOST: (NGINX, REDIS, KEPT), TWO_HOSTS: (REDIS,)}
 
-_RATIOS = {
-    BRIDGE: (BRIDGE, NATIVE),
-    DEFAULT: (DEFAULT, NATIVE),
-    KERNEL: (KERNEL, NATIVE),
-    f"{KERNEL} ÷ {BRIDGE}": (KERNEL, BRIDGE),
-    FALLBACK: (FALLBACK, NATIVE),
-}
+#: Only ratios of the kernel generator are shown, because other pages have the rates of the other networks.
+_RATIOS = ((KERNEL, NATIVE), (KERNEL, BRIDGE), (KERNEL, DEFAULT), (FALLBACK, DEFAULT))
 
 
 def _row(results: Results, case: str, cell: str) -> list[str]:
-    """Return a table row: the native rate, and the ratios."""
-    ratios = [spread(results.ratios(case, cell, *pair), 2) for pair in _RATIOS.values()]
-    native = spread(results.get(case, cell, NATIVE), 0)
-    return [f"{case.replace('-', ' ')}: {cell}", native, *ratios]
+    """Return a table row: the kernel generator's rate, and the ratios."""
+    ratios = [spread(results.ratios(case, cell, *pair), 2) for pair in _RATIOS]
+    return [f"{case.replace('-', ' ')}: {cell}", spread(results.get(case, cell, KERNEL), 0), *ratios]
 
 
 def markdown(run: Run) -> str:
@@ -33,16 +27,19 @@ def markdown(run: Run) -> str:
     rows = [_row(run.results, case, cell) for case, cells in CASES.items() for cell in cells]
     text = f"""
 # The kernel generator, measured
-What a new connection costs under the [kernel generator](run.md#choose-how-calls-are-trapped), which needs no trap.
 
-`make bench-kernel` runs wrk and redis-benchmark with a new connection for each request, on hosts that are network
-namespaces with TIME_WAIT turned off. *{BRIDGE}* is a Linux bridge, between hosts with NAT as for Docker's published
-ports; *{DEFAULT}* and *{KERNEL}* use that generator on both sides, and *{FALLBACK}* is a default client with a kernel
-server. The columns take turns, and each rate is divided by the native one of its round; cells are medians, with the
-lowest and the highest round in brackets.
+The cost of a new connection under the [kernel generator](run.md#choose-how-calls-are-trapped), which needs no trap.
+[Approaches](approaches.md) has nginx between two hosts.
 
-Measured on {run.date}, in {run.settings.rounds} rounds: {machine(run.machine)}. {load_before(run.machine)}
+{made(run, "make bench-kernel", NAME)}
 
-{table(["", f"{NATIVE}, requests a second", *_RATIOS], rows)}
+{table(["requests a second", KERNEL, *map(" ÷ ".join, _RATIOS)], rows)}
+
+wrk and redis-benchmark open a new connection for each request, unless the row says otherwise. The hosts are network
+namespaces with TIME_WAIT turned off. *{BRIDGE.capitalize()}* is a Linux bridge; between hosts it has NAT, as for
+Docker's published ports. *{DEFAULT.capitalize()}* and *{KERNEL}* use that generator on both sides, and *{FALLBACK}* is
+a default client with a kernel server. Rates are divided within each round.
+
+{gaps(run.results)}
 """
     return reflow(text) + "\n"

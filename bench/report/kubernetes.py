@@ -40,4 +40,4 @@ and a bridge. Pods with the RuntimeClass `appswitch` run in the same cluster. Th
 
 {gaps(results)}
 """
-    return {f"{NAME}.md": reflow(text)}
+    return {f"{NAME}.md": reflow(text) + "\n"}

@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from .tables import figure, machine, reflow, table
+from .tables import duration, figure, machine, reflow, table
 
 Figures = dict[str, Any]
 SHARES = (0.5, 0.9, 0.99, 0.9999)
@@ -77,7 +77,7 @@ def markdown(run: Run) -> str:
 
     slowest = f"99.99 %, {percent(losses[0])} lost, slowest change"
     propagation = [
-        row("half of them", "rows", known(0), 2, loss=losses[0]),
+        row("half of the hosts", "rows", known(0), 2, loss=losses[0]),
         *(row(f"99.99 %, {percent(loss)} of datagrams lost", "rows", known(-1), 2, loss=loss) for loss in losses),
         row(slowest, "rows", lambda f: max(columns(f["times"])[-1]), 2, loss=losses[0]),
         *(
@@ -100,44 +100,41 @@ def markdown(run: Run) -> str:
     ]
     lossy = sum(figures["false"] for _, figures in run.all("lossy", loss=losses[-1]))
     slow = sum(figures["false"] for _, figures in run.all("slow"))
-    minutes = f" in {max(1, round(run.seconds / 60))} minutes" if run.seconds else ""
     return (
         reflow(f"""
 # Scale: up to {sizes[-1]:,} hosts, simulated
 
-How soon the hosts of a large cluster know of each other, and what that costs each. The gossip and the service table run
-as they do in the product; the network and the clock are simulated: a datagram takes 0.2 to 2 ms. *Serf*: what its own
-formulas say of it.
+The time that changes take to reach all hosts of a large cluster, and the cost to each host. The gossip protocol and the
+service table are the product's code. The network and the clock are simulated, and a datagram takes 0.2 to 2 ms. The
+rows for *Serf* are computed from its published formulas.
 
-`make sim` simulates this{minutes}, and writes this page; it keeps every figure in `build/bench/scale.json`. All
-randomness comes from seeds: another run gives the same figures, but for processor time. Simulated on {run.date}:
-{machine(run.machine)}.
+`make sim` writes this page{duration(run.seconds)}, and saves all results in `build/bench/scale.json`.
+All randomness is seeded, so
+another run gives the same figures, except for processor time. Simulated on {run.date}: {machine(run.machine)}.
 
 ![Time until all know, and bytes per host, by the number of hosts](scale.svg)
 
-## How soon do hosts know of a new service?
+## Propagation of a new service
 
-{table(["seconds until they know, mean", *head], propagation)}
+{table(["mean seconds until it reaches", *head], propagation)}
 
-A service can be used everywhere within a second of `listen()`, in a large cluster as in a small one.
+## Failure detection
 
-## How soon is a failed host detected?
-
-{table(["seconds from its death", *head], deaths)}
+{table(["seconds after a host fails", *head], deaths)}
 
 The suspicion timeout grows with the cluster. Until it expires, connections fail over to the next instance.
 Healthy hosts marked as failed: {lossy} of 100 while {percent(losses[-1])} of datagrams were lost; {slow} of 50 while
 every tenth host received everything up to 30 s late, or was paused for up to 16 s.
 
-## What does it cost each host?
+## Cost to each host
 
 {table(["", *head], costs)}
 
-What a host sends does not grow with the cluster while nothing changes. *Changes*: of 10,000 services in all.
+Bytes are those that a host sends. The cluster with changes has 10,000 services in total.
 
 ## What is not simulated
 
-- The kernel, its buffers and bandwidth; writing the table; the time that Python takes.
+- The kernel, its buffers, bandwidth, writes to the table, and the time that Python takes.
 - From 1,000 hosts on, the comparisons of tables that would repair lost updates sooner.
 - Thousands of hosts that join at once.
 """)

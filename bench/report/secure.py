@@ -4,18 +4,16 @@ from __future__ import annotations
 
 from ..lab import Lab, Settings
 from ..record import Run
-from ..stats import Figure, Results
+from ..stats import Results
 from ..web import CONNECTIONS
 from .tables import IDLE_CORES, idle_cores, load_before, machine, reflow, replace_section, spread, table
 
-FILE, HEADING = "cluster-benchmarks.md", "## What does encryption cost?"
+FILE, HEADING = "cluster-benchmarks.md", "## Encryption"
 CASE = "secure"
 TUNNEL, APPSWITCH, STUNNEL, CLEAR = VARIANTS = "WireGuard", Lab.APPSWITCH, "stunnel", "clear"
 THROUGHPUT, NEW = CELLS = "Gbit/s", "new connections/s"
 WIREGUARD, MTU, KERNEL = "WireGuard", "Tunnel's MTU", "the kernel's WireGuard"
 CIPHER, WRITE_KIB = "TLS_AES_256_GCM_SHA384", 128
-GOAL = 0.9
-"""The target throughput, as a fraction of that of plain processes over the same tunnel."""
 
 
 def transfer_seconds(settings: Settings) -> int:
@@ -23,18 +21,12 @@ def transfer_seconds(settings: Settings) -> int:
     return max(1, round(5 * settings.transfer_s))
 
 
-def _shares(results: Results, cell: str, variant: str) -> Figure:
-    """Return a variant's ratios to the plain tunnel. They are taken within each round, so that drift cancels out."""
-    rounds = zip(results.get(CASE, cell, variant).samples, results.get(CASE, cell, TUNNEL).samples, strict=False)
-    return Figure(tuple(one / other for one, other in rounds))
-
-
 def _row(results: Results, variant: str) -> list[str]:
     row = [variant]
     for cell in CELLS:
         row += [
             spread(results.get(CASE, cell, variant)),
-            "" if variant == TUNNEL else spread(_shares(results, cell, variant), 2),
+            "" if variant == TUNNEL else spread(results.ratios(CASE, cell, variant, TUNNEL), 2),
             idle_cores(results, CASE, cell, [variant]),
         ]
     return row
@@ -42,15 +34,11 @@ def _row(results: Results, variant: str) -> list[str]:
 
 def with_section(page: str, run: Run) -> str:
     """Return the page with this section replaced by this run's."""
-    about, share = run.machine, _shares(run.results, THROUGHPUT, APPSWITCH).median
+    about = run.machine
     head = ["", *(words for cell in CELLS for words in (cell, f"÷ {TUNNEL}", IDLE_CORES))]
     notes = [f"The tunnel was served by **{about[WIREGUARD]}**, with an MTU of {about[MTU]}."]
     if about[WIREGUARD] != KERNEL:
-        notes.append("It copies each packet through a process, so these rates say nothing of the kernel's WireGuard.")
-    if share is not None:
-        notes.insert(
-            0, f"AppSwitch {'meets' if share >= GOAL else '**misses**'} its goal of {GOAL} of the tunnel's throughput."
-        )
+        notes.append("It copies each packet through a process, so these rates do not apply to the kernel's WireGuard.")
     section = f"""
 {table(head, [_row(run.results, variant) for variant in VARIANTS])}
 
@@ -63,7 +51,7 @@ plain processes without encryption. Throughput is what an iperf3 server receives
 in {transfer_seconds(run.settings)} s. New connections are wrk's to nginx, {CONNECTIONS} at a time, with TIME_WAIT
 turned off. The rows take turns, and each rate is divided by {TUNNEL}'s of its round.
 
-`make bench-secure` measures only this section. Measured on {run.date}, in {run.settings.rounds} rounds:
+`make bench-secure` writes this section. Measured on {run.date}, in {run.settings.rounds} rounds:
 {machine(about)}. {load_before(about)}
 """
     return replace_section(page, HEADING, reflow(section))

@@ -5,14 +5,14 @@ from __future__ import annotations
 from ..record import Run
 from .tables import figure, load_before, machine, reflow, replace_section, spread, table
 
-FILE, HEADING, NEXT_HEADING = "scale.md", "## What does signing cost?", "## What is not simulated"
+FILE, HEADING, NEXT_HEADING = "scale.md", "## Signatures", "## What is not simulated"
 CASE = "signing"
 HOSTS, ROWS = 5000, (10, 1000, 10_000)
 UNSIGNED, SIGNED = VARIANTS = "unsigned", "signed"
 
 SENT, CHANGE_CHECKS = "a change: bytes that each host sends", "… signatures that each host checks"
 JOIN_SENT, JOIN_CHECKS = "a join: kB of members and rows for the new host", "… signatures that each other host checks"
-NEW_CHECKS, JOIN_TIME = "… signatures that the new host checks", "the new host takes in all rows"
+NEW_CHECKS, JOIN_TIME = "… signatures that the new host checks", "the new host merges all rows"
 LEDGER_SIZE = "ledger: kB"
 LOAD, ADD = "ledger: load it", "ledger: add a host, recompute members and digest"
 #: Changes per second, as in the page's previous section.
@@ -51,7 +51,7 @@ and endpoint. For {HOSTS:,} hosts it has {figure(median(LEDGER_SIZE), 0)} kB.
 
 {table(["ms of processor time", *VARIANTS], timed)}
 
-Two figures are bad:
+Two costs can become significant:
 
 - A signature covers all of a host's rows. {_RATE} changes a second take {core_share(ROWS[0])} of a core on every host
   if their authors have {ROWS[0]:,} rows, but {core_share(ROWS[-1])} if they have {ROWS[-1]:,}.
@@ -59,7 +59,7 @@ Two figures are bad:
 
 The simulation has one row on each host and the same seed for both columns; it counts checks instead of making them, and
 leaves out WireGuard and the TLS connections that carry the ledger. Times are those of the real code in one process:
-medians of {run.settings.rounds} runs, with the lowest and the highest in brackets. `make sim-signing` measures only
+medians of {run.settings.rounds} runs, with the lowest and the highest in brackets. `make sim-signing` writes
 this section. Measured on {run.date}: {machine(run.machine)}. {load_before(run.machine)}
 """
     return replace_section(page, HEADING, reflow(section), NEXT_HEADING)

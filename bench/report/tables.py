@@ -8,14 +8,12 @@ from collections.abc import Iterable, Mapping, Sequence
 
 from .. import traps
 from ..cpu import idle_case
-from ..machine import IDLE
+from ..machine import BACKGROUND_CORES, IDLE
 from ..record import Run
 from ..stats import NOT_MEASURED, Figure, Results, ratio
 
 WIDTH = 118
 IDLE_CORES = "idle cores"
-BACKGROUND_CORES = 0.1
-"""A machine counts as idle if at most this many cores are busy."""
 TRAPS_LEGEND = """*Traps* are the system calls that the switch answered. Those *in Python* left the
 [compiled core](core.md), as did the *other events*, such as a connect that failed. The relay's work on
 datagrams and forwarded lookups is in neither count."""
@@ -82,16 +80,21 @@ def machine(about: Mapping[str, str]) -> str:
     return ", ".join([f"AppSwitch {version}", *python, *details])
 
 
-def made(run: Run, command: str, name: str) -> str:
-    """Return a paragraph on when, where and how the figures were measured, and how to reproduce them."""
-    minutes = f" in {max(1, round(run.seconds / 60))} minutes" if run.seconds else ""
-    ranges = any(len(one.samples) > 1 for one in run.results.figures.values())
-    brackets = ", with the lowest and the highest run in brackets" if ranges else ""
-    return f"""
-`{command}` measures this{minutes}, and writes this page; it keeps every run in `build/bench/{name}.json`.
+def duration(seconds: float) -> str:
+    """Return words such as " in 3 minutes", or "" if the duration is unknown."""
+    minutes = max(1, round(seconds / 60))
+    return f" in {minutes} minute{'s' if minutes > 1 else ''}" if seconds else ""
 
-Measured on {run.date}, as {run.machine.get("User", "unknown")}: {machine(run.machine)}. What is compared was measured
-in turn, {run.settings.rounds} times; figures are medians{brackets}. {load_before(run.machine)}
+
+def made(run: Run, command: str, name: str, method: str = "") -> str:
+    """Return two paragraphs on how to reproduce the figures, and on when, where and how they were measured."""
+    user = "root" if run.machine.get("User") == "root" else "an ordinary user"
+    method = method or f"The variants take turns for {run.settings.rounds} rounds."
+    return f"""
+`{command}` writes this page{duration(run.seconds)}, and saves all samples in `build/bench/{name}.json`.
+
+Measured on {run.date}, as {user}: {machine(run.machine)}. {load_before(run.machine)} {method} Figures are medians,
+with the lowest and the highest sample in brackets.
 """
 
 

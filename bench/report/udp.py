@@ -38,31 +38,28 @@ def markdown(run: Run) -> str:
     times = [results.median(CPU_TIME, placement, RELAYED) for placement in (PINNED, UNPINNED)]
     head = ["", *COLUMNS, "AppSwitch ÷ native"]
     text = f"""
-# Benchmarks of UDP
+# UDP, measured
 
-What AppSwitch costs a datagram on one host, beside the kernel's own loopback, and beside two network namespaces with a
-Linux bridge between them.
+The cost of a datagram on one host, compared with native loopback and with two network namespaces on a Linux bridge.
+[Workloads](workload-benchmarks.md) has the cost of a new socket.
 
 {made(run, "make bench-udp", "udp-benchmarks")}
 
-*AppSwitch*: as root, when the kernel itself carries established conversations. *By the relay*: as an ordinary user,
-when a process of the switch carries each datagram. *One core*: all processes share one processor, the switch's too.
-*Unpinned*: the scheduler places them.
+*AppSwitch*: the kernel carries established conversations, as it does for [root's programs](run.md). *By the relay*: a
+process of the switch carries each datagram, as it does for ordinary users. *One core*: all processes, including the
+switch's, share one processor. *Unpinned*: the scheduler places them. The rows of sockperf and iperf are single runs,
+which cross-check the benchmark's own client.
 
-## How long does an answer take?
+## Round trips
 
 {table(["µs: a datagram and its answer", *head[1:]], exchanges)}
 
-Under root's switch an exchange takes {_shares(results, EXCHANGE, cells, APPSWITCH)} times what it takes natively, under
-an ordinary user's {_shares(results, EXCHANGE, cells, RELAYED)} times: have root start the switch where latency counts.
+## One-way rates
 
-## How many datagrams arrive?
+{table(["thousands of datagrams received a second", *head[1:]], one_way_rows)}
 
-{table(["thousands a second, one way", *head[1:]], one_way_rows)}
-
-The client sends as fast as it can, and what the server cannot take in time is lost, natively too. The relay spends
-{span(times)} µs of processor time on each datagram: under an ordinary user's switch, a fast sender keeps one more core
-busy.
+The client sends as fast as it can. Datagrams that the server cannot read in time are lost, as they are natively. The
+relay spends {span(times)} µs of processor time on each datagram, so a fast sender keeps one more core busy.
 
 {gaps(results)}
 """
@@ -74,7 +71,3 @@ def _row(results: Results, case: str, one: str, label: str, times: float = 1) ->
     scaled = [Figure(tuple(times * sample for sample in each.samples), each.reason) for each in found]
     share = ratio(results.median(case, one, APPSWITCH), results.median(case, one, NATIVE))
     return [label, *map(spread, scaled), figure(share)]
-
-
-def _shares(results: Results, case: str, cells: list[str], variant: str) -> str:
-    return span(ratio(results.median(case, one, variant), results.median(case, one, NATIVE)) for one in cells)

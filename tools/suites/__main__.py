@@ -15,6 +15,8 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from bench.origin import origin
+
 from support.command import command_for
 from support.modes import possible
 
@@ -91,7 +93,7 @@ def _compare(
 
 def _report(judged: Sequence[Judged], natively: dict[tuple[str, str], Outcomes], options: argparse.Namespace) -> int:
     version = subprocess.run([modules.PYTHON, "-VV"], check=True, capture_output=True, text=True).stdout
-    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", **page.facts()}
+    facts = {"python": " ".join(version.split()[:2]) + " (Debian)", "origin": origin()}
     if options.output:
         page.write(options.output, report.HEADING, report.markdown(judged, natively, facts))
     return page.summarize(judged)

@@ -2,26 +2,24 @@
 
 from __future__ import annotations
 
-import datetime
-import os
-import platform
 from collections.abc import Sequence
 from pathlib import Path
 
 from .verdicts import Judged
 
 PATH = Path(__file__).resolve().parents[2] / "docs" / "suites.md"
+_HEAD = """# Other projects' network tests
 
-
-def facts() -> dict[str, str]:
-    """Return the date and a description of the machine."""
-    kernel = f"Linux {platform.release()}, {os.cpu_count()} processors"
-    return {"date": datetime.date.today().isoformat(), "kernel": kernel}
+A test that passes natively must also pass under AppSwitch. If it fails for no listed reason, it is run up to three more
+times on both sides. If it then fails natively too, or does not fail again, it counts as noise and is listed under
+*Run again*. Otherwise the command exits with 1.
+"""
 
 
 def write(path: Path, heading: str, text: str) -> None:
     """Write docs/suites.md to `path`, with one section replaced or appended."""
-    before, _, rest = PATH.read_text().partition(f"\n{heading}\n")
+    _, separator, sections = PATH.read_text().partition("\n## ")
+    before, _, rest = (_HEAD + separator + sections).partition(f"\n{heading}\n")
     _, separator, after = rest.partition("\n## ")
     path.write_text(f"{before}\n{heading}\n\n{text}{separator}{after}")
     print(f"Written: {path}")

@@ -14,26 +14,34 @@ HEADING = "## CPython"
 
 _HEAD = (
     """
-Written by `make suites`, {date}: the tests of {python}, on {kernel}. Every test runs natively, on the host's loopback,
-and under `appswitch run --ip … --transport unix` and `--transport tcp`, where its clients and servers are AppSwitch's;
-as root under root's switch, and as an ordinary user under a switch of that user's own. Of {total} such runs of tests
-that pass natively, {failed} fail: **{share:.2f}%**, all of them named below.
+`make suites` writes this section. {origin}
 """,
     """
-Left out are the tests of VSOCK, and those that need the Internet. Skipped tests (other systems, missing modules, too
-little memory) are not counted.
+The tests are those of {python}. Each runs natively on the host's loopback, and under `appswitch run --ip …` with
+`--transport unix` and `--transport tcp`. It runs as root under root's switch, and as an ordinary user under that user's
+own switch. Of {total} such runs of tests that pass natively, {failed} fail: **{share:.2f}%**. All of them are listed
+below. The table counts the tests that pass.
+""",
+    """
+Tests of VSOCK and tests that need the Internet are excluded. Skipped tests (other systems, missing modules, too little
+memory) are not counted.
 """,
 )
 
 
 def markdown(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes], facts: Mapping[str, str]) -> str:
-    """Return the section. `natively` is keyed by mode and module; `facts` has the keys date, python and kernel."""
+    """Return the section. `natively` is keyed by mode and module; `facts` has the keys origin and python."""
     total = sum(run.natively for run in judged)
     failed = sum(len(run.listed) + len(run.new) for run in judged)
     figures = {"total": f"{total:,}", "failed": failed, "share": 100 * failed / total if total else 0, **facts}
-    parts = [textwrap.fill(" ".join(text.format(**figures).split()), 120) + "\n" for text in _HEAD]
+    parts = [fill(text.format(**figures)) for text in _HEAD]
     parts += [_table(judged, natively), _known_failures(judged), reruns(judged)]
     return "\n".join(part for part in parts if part)
+
+
+def fill(text: str) -> str:
+    """Wrap a paragraph to the page's width."""
+    return textwrap.fill(" ".join(text.split()), 120, break_on_hyphens=False) + "\n"
 
 
 def _table(judged: Sequence[Judged], natively: Mapping[tuple[str, str], Outcomes]) -> str:
@@ -66,7 +74,7 @@ def _failing(run: Judged) -> int:
 
 def _known_failures(judged: Sequence[Judged]) -> str:
     found = {(name, run.lane.transport) for run in judged for name in run.listed}
-    lines = ["### What does not, and why\n", "The reasons are those of [differences.md](differences.md).\n"]
+    lines = ["### Known failures\n", "[Differences](differences.md) explains the reasons.\n"]
     for reason in dict.fromkeys(listed.reason for listed in EXCEPTIONS):
         names = [
             f"  - `{listed.test}`" + ("" if (listed.test, listed.transport) in found else " (a race: passed this time)")
@@ -80,7 +88,7 @@ def _known_failures(judged: Sequence[Judged]) -> str:
 
 def reruns(judged: Sequence[Judged]) -> str:
     """Return the list of the tests that were run again, or "" if there are none."""
-    lines = [f"- `{name}` ({run.lane}): fails natively too, now and then" for run in judged for name in run.fickle]
+    lines = [f"- `{name}` ({run.lane}): sometimes fails natively too" for run in judged for name in run.fickle]
     lines += [f"- `{name}` ({run.lane}): failed, then passed three times" for run in judged for name in run.once]
     lines += [f"- `{name}` ({run.lane}): **not listed**" for run in judged for name in run.new]
     return "\n".join(["### Run again\n", *lines]) + "\n" if lines else ""

@@ -1,4 +1,7 @@
-"""`python -m external.compat [WORD…]`: runs the cases that match a word, or all, and writes the report."""
+"""`python -m external.compat [WORD…]`: runs the cases that match a word, or all, and writes the report.
+
+Only a complete run and `--report` write docs/compatibility.md. Any other run writes build/compat/compatibility.md.
+"""
 
 from __future__ import annotations
 
@@ -7,6 +10,9 @@ import os
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+
+from bench.machine import commit
+from bench.origin import origin
 
 from . import report
 from .lanes import LANES
@@ -27,13 +33,16 @@ def main() -> int:
     parser.add_argument("--lane", action="append", choices=list(LANES), help="only this lane (repeatable)")
     parser.add_argument("--jobs", type=int, default=2, help="how many cases at the same time (2)")
     parser.add_argument("--quick", action="store_true", help="10 connections one after the other, 5 at once")
-    parser.add_argument("--report", action="store_true", help="only write the report of what was run before")
+    parser.add_argument("--report", action="store_true", help="only write the report of what was run on this commit")
     options = parser.parse_args()
     if os.geteuid() != 0 and not options.report:
         sys.exit("make compat is for root: it makes network namespaces, and some servers are started by root only")
     programs = all_programs()
     known = {(program.name, case.name) for program in programs for case in program.cases}
-    saved = {key: result for key, result in load(BUILD / "results.json").items() if key[:2] in known}
+    results_file = BUILD / f"results-{commit()}{'-quick' if options.quick else ''}.json"
+    if options.report and not results_file.exists():
+        sys.exit("nothing has been run on this commit: run make compat without --report first")
+    saved = {key: result for key, result in load(results_file).items() if key[:2] in known}
     chosen = [case for program in programs for case in program.cases if _matches(case, options.words)]
     lacking = install([package for case in chosen for package in case.all_packages], BUILD, not options.report)
     if not options.report:
@@ -45,10 +54,14 @@ def main() -> int:
                 saved[result.key] = result
                 native = saved.get((result.program, result.case, "native"))
                 _say(result, native)
-                save(BUILD / "results.json", saved)
+                save(results_file, saved)
     everything = [package for program in programs for case in program.cases for package in case.all_packages]
     found = versions(everything, BUILD)
-    (ROOT / "docs" / "compatibility.md").write_text(report.page(programs, saved, found))
+    is_partial = options.words or options.lane or options.quick
+    page = (BUILD if is_partial else ROOT / "docs") / "compatibility.md"
+    page.parent.mkdir(parents=True, exist_ok=True)
+    page.write_text(report.page(programs, saved, found, origin()))
+    print(f"Written: {page}")
     explained = {(program.name, case.name) for program in programs for case in program.cases if case.remark}
     wrong = [
         row

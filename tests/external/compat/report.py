@@ -15,15 +15,15 @@ Results = Mapping[tuple[str, str, str], Result]
 Versions = Mapping[str, str]
 
 
-def page(programs: Sequence[Program], results: Results, versions: Versions) -> str:
-    """The whole page."""
+def page(programs: Sequence[Program], results: Results, versions: Versions, origin: str) -> str:
+    """Return the whole page. `origin` states the date, the commit and the machine."""
     notes: list[str] = []
     cases = [case for program in programs for case in program.cases]
     rows = [row(case, results, versions, notes) for case in cases]
     head = ["program", "version", "case", *LANES, "SIGTERM"]
     facts = list(dict.fromkeys(_facts(results)))
     parts = [
-        HEAD,
+        HEAD.format(origin=origin),
         _counted(results),
         _table(head, rows),
         _section("What failed", [f"{number}. {text}" for number, text in enumerate(notes, 1)]),

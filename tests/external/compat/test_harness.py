@@ -55,7 +55,8 @@ def test_the_page_reports_failed_and_untried_cases() -> None:
         Result("web", "datagrams", "native", ""),
         Result("web", "datagrams", "one host", ""),
     ]
-    text = page([program], {row.key: row for row in found}, {"deb:web": "1.2"})
+    text = page([program], {row.key: row for row in found}, {"deb:web": "1.2"}, "Run on commit abc.")
+    assert "Run on commit abc." in text
     assert "| web | 1.2 | static | passes | unix | not tried | **fails** [1] | exit 0 / signal 9; 0.1 s |" in text
     assert "\n1. web, static, two hosts: SIGTERM ended it with -9, natively with 0\n" in text
     assert "web, other: deb:lacking could not be installed." in text

@@ -111,14 +111,13 @@ def test_the_page_has_every_figure() -> None:
     ours = judged(FAILED, test=LISTED)
     tcp = Judged(Lane(MODES[0], TCP), "m", 2, 2)
     natively = {("root", "m"): {LISTED: PASSED, "m.C.other": PASSED}}
-    page = report.markdown([ours, tcp], natively, {"date": "DATE", "python": "PYTHON", "kernel": "KERNEL"})
+    page = report.markdown([ours, tcp], natively, {"origin": "ORIGIN", "python": "PYTHON"})
+    assert "ORIGIN" in page
     assert "| module | root, natively | root, unix | root, tcp |" in page
     assert "| m | 2 | 1 | 2 |" in page
     assert "Of 4 such runs of tests that pass natively, 1 fail: **25.00%**" in " ".join(page.split())
     assert f"  - `{LISTED}`\n" in page
-    assert NATIVE not in page.partition("## What does not")[2].partition("## Run again")[0]
+    assert NATIVE not in page.partition("## Known failures")[2].partition("## Run again")[0]
     assert "## Run again" not in page
     found = judged(FAILED)
-    assert "`m.C.t` (root unix): **not listed**" in report.markdown(
-        [found], natively, {"date": "", "python": "", "kernel": ""}
-    )
+    assert "`m.C.t` (root unix): **not listed**" in report.markdown([found], natively, {"origin": "", "python": ""})

@@ -55,7 +55,8 @@ def test_only_a_difference_that_recurs_and_is_not_listed_for_its_lane_fails_the_
 
 def test_the_section_has_the_figures_and_the_causes():
     runs = [judged("ptrace", "emfile"), judged("kernel", "noise", PASSED, PASSED, PASSED)]
-    text = report.markdown(runs, {"s": "Suite 1.0"}, page.facts())
+    text = report.markdown(runs, {"s": "Suite 1.0"}, "Run on commit abc.")
+    assert "Run on commit abc." in text
     assert "| natively | ptrace | kernel |" in text
     assert "| Suite 1.0 | 2 | 1 | 2 |" in text
     assert [cause.lanes for cause in CAUSES if cause.text in text] == [("ptrace",)]
@@ -66,4 +67,6 @@ def test_a_section_is_replaced_in_its_place(tmp_path, monkeypatch):
     monkeypatch.setattr(page, "PATH", tmp_path / "page.md")
     page.PATH.write_text("# Title\n\n## A\n\nold\n\n### Part\n\n## B\n\nkept\n")
     page.write(page.PATH, "## A", "new\n")
-    assert page.PATH.read_text() == "# Title\n\n## A\n\nnew\n\n## B\n\nkept\n"
+    head, _, sections = page.PATH.read_text().partition("\n\n## A")
+    assert head.startswith("# Other projects' network tests\n"), "the introduction is generated too"
+    assert sections == "\n\nnew\n\n## B\n\nkept\n"

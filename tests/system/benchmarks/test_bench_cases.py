@@ -12,7 +12,7 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench import __main__ as host
-from bench import breakdown, cpu, footprint, forwarders, names, peers, stores, throughput, transactions, udp, web
+from bench import allow_list, cpu, footprint, forwarders, peers, stores, transactions, udp, web
 from bench.lab import Lab, Settings
 from bench.procs import Unavailable
 from bench.record import Run
@@ -30,7 +30,7 @@ PRINTED = {
     "services": "0.5",
 }
 #: What servers have written once a client has ended.
-REPORTED = {"sink": "100 1000000000", "iperf": "0,a,1,b,2,3,0.0-1.0,1000,8000", "listen": "1000"}
+REPORTED = {"sink": "100 1000000000", "listen": "1000"}
 
 
 def said(argv: Sequence[str], texts: dict[str, str]) -> str:
@@ -92,11 +92,10 @@ class Switch:
 
 @pytest.fixture
 def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
-    for module in (throughput, transactions, web, stores, peers, forwarders, udp, names):
+    for module in (transactions, web, stores, peers, forwarders, udp):
         for name, stand_in in (
             ("need", lambda *programs: None),
             ("wait_listening", lambda pid, port: None),
-            ("_is_dnsmasq", lambda pid: True),
             ("_is_bound", lambda pid, port: True),
             ("Namespace", lambda *_, **__: SimpleNamespace(enter=[], pid=1, ip=lambda words: "ok", close=lambda: None)),
             ("_publish", lambda api, port: None),
@@ -111,14 +110,11 @@ def lab(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Lab:
 
 
 def test_the_host_cases_fill_their_page(lab: Lab, monkeypatch: pytest.MonkeyPatch) -> None:
-    put = lab.results.put
-    monkeypatch.setattr(throughput, "_count_traps", lambda lab, size, *_: put(throughput.TRAPS, size, "traps", [0]))
-    monkeypatch.setattr(breakdown, "_count_calls", lambda *_: put(breakdown.CASE, breakdown.CELL, "calls", [42]))
     monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
     monkeypatch.setattr(stores, "_postgres_program", lambda name: name)
     monkeypatch.setattr(footprint, "SETTLE_S", 0)
     monkeypatch.setattr(footprint, "_start_idle_programs", lambda lab, switch, count: [None] * count)
-    host.measure(lab, list(host.CASES))
+    host.measure(lab, [case for case in host.CASES if case != allow_list.CASE])
     assert list(lab.results.gaps()) == []
     text = host.write(Run("2000-01-02", {"AppSwitch": "9.8.7"}, SHORT, lab.results))["benchmarks.md"]
     assert "not measured" not in text
@@ -145,7 +141,7 @@ def test_every_variant_of_a_store_calls_the_same_way(lab: Lab, monkeypatch: pyte
         monkeypatch.setattr(stores, name, ask)
     monkeypatch.setattr(stores, "_database", lambda lab: lambda address, port: ["postgres"])
     stores.run(lab)
-    assert by_name == {cell: [cell == stores.REDIS_NEW] * 4 * SHORT.rounds for cell in stores.CELLS}
+    assert by_name == {cell: [False] * 4 * SHORT.rounds for cell in stores.CELLS}
 
 
 def test_runs_of_redis_are_sized_by_the_previous_rate(lab: Lab) -> None:

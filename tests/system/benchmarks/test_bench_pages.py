@@ -12,14 +12,14 @@ import pytest
 sys.path.insert(0, str(Path(__file__).parents[3]))
 
 from bench import __main__ as host
-from bench import cluster, machine, page, plot, scale_plot, udp
+from bench import cluster, detection, machine, page, scale_plot, udp
 from bench.lab import FULL, Lab
 from bench.procs import Unavailable
 from bench.record import Run
 from bench.report import scale
 
 NATIVE, BRIDGE, OWN = "native loopback", "veth + bridge", "AppSwitch"
-CELL = "1 KiB, unpinned"
+CELL = "Redis, new connections"
 
 
 def run_of(*figures: tuple[str, str, str, Sequence[float]]) -> Run:
@@ -50,22 +50,21 @@ def made_up(measured: list[str], figures: dict[str, Sequence[float]]) -> page.Pa
     def measure(lab: Lab, cases: Sequence[str]) -> None:
         measured.extend(cases)
         for variant, samples in figures.items():
-            lab.results.put("throughput", CELL, variant, samples, f"{lab.folder}/iperf is not there")
+            lab.results.put("stores", CELL, variant, samples, f"{lab.folder}/redis is not there")
 
-    return page.Page("benchmarks", ["throughput", "other"], measure, host.write)
+    return page.Page("benchmarks", ["stores", "other"], measure, host.write)
 
 
 def test_a_page_is_regenerated_from_saved_results(measured: list[str], tmp_path: Path) -> None:
     one = made_up(measured, {NATIVE: [1, 2, 4], OWN: [3, 5, 4]})
     first, second = tmp_path / "first", tmp_path / "second"
     assert page.main(one, ["--write", str(first)]) == 0
-    assert measured == ["throughput", "other"]
+    assert measured == ["stores", "other"]
     kept = json.loads((tmp_path / "kept" / "benchmarks.json").read_text())
     assert [figure["samples"] for figure in kept["figures"]] == [[1, 2, 4], [3, 5, 4]]
     assert page.main(one, ["--again", "--write", str(second)]) == 0
     assert len(measured) == 2, "nothing was measured the second time"
-    for name in ("benchmarks.md", "benchmarks.svg"):
-        assert (first / name).read_text() == (second / name).read_text()
+    assert (first / "benchmarks.md").read_text() == (second / "benchmarks.md").read_text()
 
 
 def test_a_partial_run_is_printed_and_saved_separately(
@@ -73,7 +72,7 @@ def test_a_partial_run_is_printed_and_saved_separately(
 ) -> None:
     assert page.main(made_up(measured, {OWN: [3.0]}), ["--quick", "--only", "other"]) == 0
     assert measured == ["other"]
-    assert row(capsys.readouterr().out, CELL)[2] == "3.00"
+    assert row(capsys.readouterr().out, CELL)[2] == "3"
     assert [path.name for path in (tmp_path / "kept").iterdir()] == ["benchmarks-part.json"]
 
 
@@ -83,8 +82,8 @@ def test_missing_results_are_reported(measured: list[str], tmp_path: Path, capsy
     assert "measure first" in capsys.readouterr().err
     assert page.main(one, ["--write", str(tmp_path)]) == 1
     text = (tmp_path / "benchmarks.md").read_text()
-    assert f"- throughput, {OWN}: iperf is not there ({CELL})" in text
-    assert row(text, CELL)[2:] == ["not measured"] * 3
+    assert f"- stores, {OWN}: redis is not there ({CELL})" in text
+    assert row(text, CELL)[2:5] == ["not measured"] * 3
 
 
 @pytest.mark.parametrize(("error", "code"), [(Unavailable("run it as root"), 1), (KeyboardInterrupt(), 130)], ids=str)
@@ -101,37 +100,33 @@ def test_a_run_that_ends_early_writes_nothing(
 
 def test_the_host_page_has_medians_ranges_and_ratios() -> None:
     run = run_of(
-        ("throughput", CELL, NATIVE, [10, 20, 40]),
-        ("throughput", CELL, BRIDGE, [4, 4, 4]),
-        ("throughput", CELL, OWN, [8, 9, 10]),
+        ("stores", CELL, NATIVE, [10, 20, 40]),
+        ("stores", CELL, BRIDGE, [4, 4, 4]),
+        ("stores", CELL, OWN, [8, 9, 10]),
         ("transactions", "blocking server, one core", NATIVE, [100]),
         ("transactions", "blocking server, one core", OWN, [250]),
-        ("http", "keep-alive", NATIVE, [1000]),
-        ("http", "keep-alive", OWN, [1500]),
+        ("http", "nginx as a proxy, kept connections", NATIVE, [1000]),
+        ("http", "nginx as a proxy, kept connections", OWN, [1500]),
     )
-    files = host.write(run)
-    text = files["benchmarks.md"]
-    cells = ["20.0 (10.0 to 40.0)", "4.00 (4.00 to 4.00)", "9.00 (8.00 to 10.0)", "0.45", "2.25"]
-    assert row(text, CELL) == cells
+    text = host.write(run)["benchmarks.md"]
+    cells = ["20 (10 to 40)", "4 (4 to 4)", "9 (8 to 10)", "0.45", "2.25"]
+    assert row(text, CELL)[:5] == cells
     assert row(text, "blocking server, one core")[:3] == ["100", "250", "2.50"]
-    assert row(text, "nginx, keep-alive")[3] == "1.50"
-    for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench WHAT=host`"):
+    assert row(text, "nginx as a proxy, kept connections")[3] == "1.50"
+    for words in ("AppSwitch 9.8.7", "2000-01-02", "`make bench-host`"):
         assert words in text
     assert "idle switch" not in text, "a case that was not run has no section"
-    assert "2.2 \N{MULTIPLICATION SIGN} bridge" in files["benchmarks.svg"]
-    ElementTree.fromstring(plot.svg(run.results))
 
 
 def test_idle_cores_stand_beside_ratios() -> None:
-    lone, redis = "blocking server, unpinned", "redis, the same by address"
+    lone, redis = "blocking server, unpinned", CELL
     run = run_of()
     for case, cell in (("transactions", lone), ("stores", redis)):
         for variant, value, idle in ((NATIVE, 100, 0.1), (OWN, 250, 0.9)):
             run.results.put(case, cell, variant, [value])
             run.results.put(f"{case} idle cores", cell, variant, [idle])
     text = host.write(run)["benchmarks.md"]
-    assert row(text, lone)[2:4] == row(text, redis)[3:5] == ["2.50", "0.1 / 0.9"]
-    assert "A lone blocking client reaches 0.40 of the native rate" in text
+    assert row(text, lone)[2:4] == row(text, redis)[3:6:2] == ["2.50", "0.1 / 0.9"]
 
 
 @pytest.mark.parametrize(("cores", "words"), [("1.97 of 2", "was idle"), ("1.20 of 2", "was **not idle**")])
@@ -141,23 +136,10 @@ def test_a_page_says_whether_the_machine_was_idle(cores: str, words: str) -> Non
     assert f"{words} before the run ({cores} cores idle)" in " ".join(host.write(run)["benchmarks.md"].split())
 
 
-@pytest.mark.parametrize(
-    ("own", "words"),
-    [
-        ([600], "ahead of the fastest alternative measured, two HAProxy, at 1.50 times its rate."),
-        ([200], "behind the fastest alternative measured, two HAProxy, at 0.50 times its rate."),
-        ([390, 440, 450], "at 1.10 times its rate, but their runs overlap."),
-        ([], "*nginx, new connections*: no comparison was possible."),
-    ],
-)
-def test_the_stated_winner_follows_from_the_figures(own: list[float], words: str) -> None:
+def test_alternatives_are_compared_within_each_round() -> None:
     cell = "nginx, new connections"
-    rates = {NATIVE: [1000.0], OWN: own, "two HAProxy": [400.0], "slirp4netns": [100.0]}
-    run = run_of(*(("peers", cell, variant, samples) for variant, samples in rates.items()))
-    run.results.put("peers idle cores", cell, "two HAProxy", [0.3])
-    text = host.write(run)["benchmarks.md"]
-    assert row(text, cell)[2:4] == ["400 (0.40; 0.3)", "not measured"]
-    assert words in " ".join(text.split())
+    run = run_of(("peers", cell, OWN, [100, 600, 400]), ("peers", cell, "two HAProxy", [100, 300, 800]))
+    assert row(host.write(run)["benchmarks.md"], cell) == ["1.00 (0.50 to 2.00)", "not measured", "not measured"]
 
 
 @pytest.mark.parametrize(("load", "words"), [(0.3, "not saturated"), (0.9, "rates: blocking, 1 instance, native.")])
@@ -180,14 +162,22 @@ def test_a_cluster_s_page() -> None:
         ("connect", "blocking server, one core", OWN, [300]),
         ("connect", "blocking server, one core", Lab.NO_CORE, [400]),
         ("propagation", "new listener", OWN, range(1, 101)),
-        ("failure", "killed host", OWN, [4, 5, 6]),
         ("idle", "CPU", OWN, [1, 2, 3]),
     )
     text = cluster.PAGE.write(run)["cluster-benchmarks.md"]
     assert row(text, "connect(), µs; one core") == ["50.0", "300", "6.00", "400 (8.00)"]
     assert row(text, "new listener") == ["50.0", "99.0", "100", "100"]
-    for words in ("250 µs more", "5.0 (4.0 to 6.0) s", "2.0 (1.0 to 3.0) ms"):
-        assert words in text
+    assert "2.0 (1.0 to 3.0) ms" in text
+
+
+def test_the_detection_page_has_a_row_for_each_case() -> None:
+    report = detection.report
+    assert {case for case, _ in report.TIMES} | set(report.ALARMS) == set(detection.CASES)
+    run = run_of(("detection", "kill", "failed", [4, 5, 6]), ("detection", "loss", "suspect", [2]))
+    text = detection.PAGE.write(run)["detection.md"]
+    assert row(text, "a host is killed") == ["5.0 (4.0 to 6.0)"]
+    assert row(text, "all hosts lose") == ["2", "not measured"]
+    assert "`make bench-detection`" in text
 
 
 def test_udp_s_page() -> None:
@@ -197,7 +187,7 @@ def test_udp_s_page() -> None:
         ("sockperf", "100 bytes, one core", OWN, [10]),
         ("one way", "8000 bytes, unpinned", OWN, [30_000, 40_000]),
     )
-    exchanges, _, ways = udp.PAGE.write(run)["udp-benchmarks.md"].partition("## How many")
+    exchanges, _, ways = udp.PAGE.write(run)["udp-benchmarks.md"].partition("## One-way")
     assert row(exchanges, "100 bytes, one core") == ["20.0", "not measured", "25.0", "not measured", "1.25"]
     assert row(exchanges, "100 bytes, one core, by sockperf")[2] == "20.0", "two halves"
     assert row(ways, "8000 bytes, unpinned")[2] == "35.0 (30.0 to 40.0)", "thousands"

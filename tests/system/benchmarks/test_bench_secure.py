@@ -24,14 +24,11 @@ def encrypted(own: list[float], wireguard: str = "wireguard-go v1") -> Run:
     return run
 
 
-@pytest.mark.parametrize(
-    ("own", "share", "verdict"),
-    [([1, 1.9, 2], "0.95 (0.50 to 1.00)", "meets"), ([0.8, 2, 2], "0.80 (0.50 to 1.00)", "**misses**")],
-)
-def test_the_verdict_follows_from_runs_of_the_same_round(own: list[float], share: str, verdict: str) -> None:
+def test_ratios_are_those_of_the_same_round() -> None:
+    own = [1, 1.9, 2]
     text = secure.with_section(BEFORE, encrypted(own))
-    assert share in text
-    assert f"AppSwitch {verdict} its goal" in text
+    assert "0.95 (0.50 to 1.00)" in text
+    assert "goal" not in text
     assert text.startswith(BEFORE)
     assert secure.with_section(secure.with_section(BEFORE, encrypted([])), encrypted(own)) == text
 

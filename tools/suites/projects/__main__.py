@@ -15,6 +15,8 @@ from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 
+from bench.origin import origin
+
 from support.command import installed_command
 from support.hosts import Hosts
 
@@ -87,7 +89,7 @@ def _report(judged: Sequence[Judged[str]], headings: Mapping[str, str], options:
     if not judged:
         return 0
     if options.complete:
-        page.write(page.PATH, report.HEADING, report.markdown(judged, headings, page.facts()))
+        page.write(page.PATH, report.HEADING, report.markdown(judged, headings, origin()))
     status = page.summarize(judged)
     print(f"\n{report.table(judged, headings)}", end="")
     return status

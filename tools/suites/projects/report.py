@@ -2,27 +2,25 @@
 
 from __future__ import annotations
 
-import textwrap
 from collections.abc import Mapping, Sequence
 
-from ..report import reruns
+from ..report import fill, reruns
 from ..verdicts import Judged
 from .causes import CAUSES
 
 HEADING = "## libuv, Node and Twisted"
 
 _METHOD = """
-Written by `make suites-projects`, {date}, on {kernel}. The tests come from Debian's source packages and from PyPI, and
-run as root in network namespaces without a route out. *seccomp*, *ptrace* and *kernel* are the
-[generators](run.md#choose-how-calls-are-trapped); *tcp* and *unix* are seccomp with that `--transport`.
-Left out are the tests that address
-other hosts or use multicast, and those that do not pass natively. `SUITES_ARGS=-h` shows how to select tests.
+`make suites-projects` writes this section. {origin} The tests come from Debian's source packages and from PyPI, and run
+as root in network namespaces without a route out. *seccomp*, *ptrace* and *kernel* are the
+[generators](run.md#choose-how-calls-are-trapped); *tcp* and *unix* are seccomp with that `--transport`. Tests that
+address other hosts, use multicast or fail natively are excluded. `SUITES_ARGS=-h` shows how to select tests.
 """
 
 
-def markdown(judged: Sequence[Judged[str]], headings: Mapping[str, str], facts: Mapping[str, str]) -> str:
-    """Return the section. `headings` names the row of each suite; `facts` has the keys date and kernel."""
-    method = textwrap.fill(" ".join(_METHOD.format(**facts).split()), 120, break_on_hyphens=False) + "\n"
+def markdown(judged: Sequence[Judged[str]], headings: Mapping[str, str], origin: str) -> str:
+    """Return the section. `headings` names the row of each suite; `origin` states the commit and the machine."""
+    method = fill(_METHOD.format(origin=origin))
     return "\n".join(filter(None, (method, table(judged, headings), _causes(judged), reruns(judged))))
 
 

@@ -54,9 +54,8 @@ def active(scene: Scene) -> None:
 
 
 LFTP = (
-    "lftp's resolver is a child process whose SIGCHLD comes while lftp connects. A connect() that a signal ends before "
-    "the switch has received it has not begun, and lftp polls instead of calling it again: docs/differences.md, "
-    "Signals. The later the switch gets to run, the likelier: a third of the connects on an overloaded machine"
+    "lftp's resolver is a child process whose SIGCHLD can interrupt lftp's connect() before it has started, and lftp "
+    "then polls instead of calling it again: see [Signals](differences.md#signals). Load makes this more likely"
 )
 
 

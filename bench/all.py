@@ -1,0 +1,93 @@
+"""`make bench-all`: runs every make target that writes measurements into docs/, and continues after a failure."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+from . import machine
+from .page import RESULTS_DIR, ROOT
+
+#: The last three install many packages, so they come after everything that measures speed.
+TARGETS = (
+    "bench-workloads",
+    "bench-host",
+    "bench-udp",
+    "bench-kernel",
+    "bench-cluster",
+    "bench-secure",
+    "bench-gateway",
+    "bench-approaches",
+    "bench-containers",
+    "bench-kubernetes",
+    "bench-detection",
+    "sim",
+    "sim-signing",
+    "compat",
+    "suites",
+    "suites-projects",
+)
+TIME_LIMIT, GRACE = 3600.0, 180.0
+"""The seconds that a step may take, and those that it then has to clean up."""
+
+
+def run_all(steps: Mapping[str, Sequence[str]], logs: Path, time_limit: float = TIME_LIMIT) -> int:
+    """Run each command with its output in a log file, and print a summary. Return 1 if one of them failed."""
+    logs.mkdir(parents=True, exist_ok=True)
+    summary, failed = [], []
+    try:
+        for name, argv in steps.items():
+            log, started_at = logs / f"{name}.log", time.monotonic()
+            print(f"{time.strftime('%H:%M')} {name}, with its output in {log}", flush=True)
+            problem = _run(argv, log, time_limit)
+            outcome = f"FAILED ({problem}): see {log}" if problem else "ok"
+            summary.append(f"{name:<18}{(time.monotonic() - started_at) / 60:5.1f} min  {outcome}")
+            if problem:
+                failed.append(name)
+                print(summary[-1], flush=True)
+    finally:
+        print("", *summary, sep="\n")
+    if failed:
+        print(f"\nThe pages of failed steps may be old or incomplete. To repeat them: make -k {' '.join(failed)}")
+    return 1 if failed else 0
+
+
+def _run(argv: Sequence[str], log: Path, time_limit: float) -> str:
+    """Run a command, and return why it failed, or "" if it succeeded."""
+    with log.open("wb") as out:
+        step = subprocess.Popen(argv, cwd=ROOT, stdin=subprocess.DEVNULL, stdout=out, stderr=out, process_group=0)
+    try:
+        code = step.wait(time_limit)
+    except subprocess.TimeoutExpired:
+        return "time limit"
+    finally:
+        for number in (signal.SIGINT, signal.SIGKILL):
+            if step.poll() is None:
+                os.killpg(step.pid, number)
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    step.wait(GRACE)
+    return f"exit code {code}" if code else ""
+
+
+def main() -> int:
+    if os.geteuid() != 0:
+        sys.exit("bench: most benchmarks create network namespaces: run this with sudo")
+    if machine.commit().endswith(machine.DIRTY):
+        sys.exit("bench: the pages would not match any commit: commit or stash the changes outside docs/ first")
+    # A background job inherits an ignored SIGINT, and would pass that on to the steps.
+    for number in (signal.SIGINT, signal.SIGTERM):
+        signal.signal(number, signal.default_int_handler)
+    try:
+        return run_all({name: ["make", "--no-print-directory", name] for name in TARGETS}, RESULTS_DIR / "logs")
+    except KeyboardInterrupt:
+        return 130
+
+
+if __name__ == "__main__":
+    sys.exit(main())

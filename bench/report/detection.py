@@ -1,0 +1,82 @@
+"""Renders docs/detection.md: how soon a cluster notices a failed host, and how often it raises a false alarm."""
+
+from __future__ import annotations
+
+from ..lab import Settings
+from ..record import Run
+from .tables import gaps, made, reflow, spread, table
+
+NAME = CASE = "detection"
+SUSPECT, FAILED, LEFT, RECOVERED, ISOLATED = "suspect", "failed", "left", "recovered", "isolated"
+CLUSTERS = 4
+"""The number of clusters that run at the same time. They mostly wait for timers."""
+
+#: The label of each row, by case and figure.
+TIMES = {
+    ("kill", FAILED): "a host is killed",
+    ("kill-local", FAILED): "… with `--timings local`",
+    ("kill-wan", FAILED): "… with `--timings wan`",
+    ("down", LEFT): "a host runs `appswitch down`: until all others mark it as left",
+    ("hang", FAILED): "a host hangs",
+    ("hang", RECOVERED): "… and resumes: until all others mark it as alive",
+    ("no-input", FAILED): "a host loses all incoming packets",
+    ("no-input", ISOLATED): "… until that host marks all others as failed",
+    ("no-output", FAILED): "a host loses all outgoing packets",
+    ("no-output", ISOLATED): "… until that host marks all others as failed",
+    ("split", FAILED): "a partition: until two hosts mark the other three as failed",
+    ("split", RECOVERED): "… and heals: until they mark them as alive",
+}
+#: The label of each case in which no host has failed.
+ALARMS = {
+    "short-hang": "a host hangs once for 2 s",
+    "slow": "packets to a host are 50 to 150 ms late",
+    "slower": "packets to a host are 400 to 800 ms late",
+    "loss": "all hosts lose 30 % of their packets",
+    "one-pair": "one host receives nothing from one other",
+}
+
+
+def runs(settings: Settings) -> int:
+    """Return how often each case runs."""
+    return min(settings.rounds, settings.deaths)
+
+
+def window(settings: Settings) -> float:
+    """Return the seconds during which false alarms are counted."""
+    return 6 * settings.idle_s
+
+
+def files(run: Run) -> dict[str, str]:
+    """Return the page, by file name."""
+    results = run.results
+    times = [[label, spread(results.get(CASE, *key), 1)] for key, label in TIMES.items()]
+    alarms = [
+        [label, *(spread(results.get(CASE, case, state), 0) for state in (SUSPECT, FAILED))]
+        for case, label in ALARMS.items()
+    ]
+    method = f"Each case runs on {runs(run.settings)} new clusters, and up to {CLUSTERS} clusters run at a time."
+    text = f"""
+# Failure detection, measured
+
+How soon a cluster of five hosts notices a fault. The hosts are network namespaces of one machine, and use the default
+`--timings lan` unless the row says otherwise. [Clusters](clusters.md#when-a-host-fails) describes the effect on
+programs, and [Scale](scale.md) has larger clusters.
+
+{made(run, "make bench-detection", NAME, method)}
+
+## Failures
+
+The time runs from the fault until all other hosts mark the host as failed, unless the row says otherwise.
+
+{table(["fault", "seconds"], times)}
+
+## False alarms
+
+These are the numbers of times that any host marks another as suspect or as failed, within {window(run.settings):g} s.
+A suspect host keeps its services.
+
+{table(["fault", SUSPECT, FAILED], alarms)}
+
+{gaps(results)}
+"""
+    return {f"{NAME}.md": reflow(text) + "\n"}
