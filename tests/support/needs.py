@@ -5,9 +5,12 @@ import os
 import re
 import shutil
 import subprocess
+import sys
 from pathlib import Path
 
 import pytest
+
+from . import builds
 
 _PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
 
@@ -76,8 +79,13 @@ def released(place: Path, version: str = "0.1.0") -> None:
     """Put src/ of a released version there; skips the test when this copy of the repository does not have it."""
     if not _has_released():
         pytest.skip(f"there is not {NO_RELEASED}")
-    place.mkdir()
-    extract(place, version, "src")
+
+    def build(folder: Path) -> None:
+        extract(folder, version, "src")
+        # The ordinary user cannot write what Python compiles.
+        subprocess.run([sys.executable, "-m", "compileall", "-q", folder], check=True)
+
+    shutil.copytree(builds.cached(f"{RELEASES[version]}-{sys.implementation.cache_tag}", build), place)
 
 
 def extract(place: Path, version: str, *paths: str) -> None:

@@ -36,8 +36,6 @@ class Versions:
         self._place = public / f"released-{version}"
         if not (self._place / "src").exists():
             needs.released(self._place, version)
-            # The ordinary user cannot write what Python compiles.
-            subprocess.run([sys.executable, "-m", "compileall", "-q", self._place], check=True)
 
     def released(self, person: Person) -> Path:
         command = self._place / str(person.uid) / "appswitch"

@@ -2,11 +2,13 @@
 
 import shutil
 import subprocess
+import zlib
 from pathlib import Path
 
 import build_core
 
 import appswitch
+from support import builds
 
 _FLAGS = ("-O0", "-fno-lto", "-fsanitize=address,undefined", "-fno-sanitize-recover=all")
 
@@ -14,7 +16,11 @@ _FLAGS = ("-O0", "-fno-lto", "-fsanitize=address,undefined", "-fno-sanitize-reco
 def install(place: Path, sources=build_core.SOURCES) -> dict[str, str]:
     """Put one there. Returns the environment in which Python uses it, and ends at the first finding."""
     shutil.copytree(Path(appswitch.__file__).parent, place / "appswitch", ignore=shutil.ignore_patterns("*.pyc.*"))
-    build_core.build(place / "appswitch" / "trap" / build_core.FILE_NAME, sources, _FLAGS)
+    # FLAGS has a checksum of the headers too.
+    inputs = [build_core.COMPILER, build_core.FLAGS, _FLAGS, [*map(Path.read_bytes, sources)]]
+    key = f"sanitized-{zlib.crc32(repr(inputs).encode())}"
+    built = builds.cached(key, lambda folder: build_core.build(folder / build_core.FILE_NAME, sources, _FLAGS))
+    shutil.copy(built / build_core.FILE_NAME, place / "appswitch" / "trap")
     library = subprocess.check_output([*build_core.COMPILER, "-print-file-name=libasan.so"], text=True).strip()
     return {
         "PYTHONPATH": str(place),
