@@ -363,6 +363,14 @@ def test_a_procfile_works_as_it_is(folder, own_host):
 
 
 @pytest.mark.slow
+def test_a_procfiles_release_reaches_its_database(folder):
+    shop = folder("ledger")
+    shop.write("Procfile", "release: ASK 5432 | grep ledger/db\nweb: SERVE 3000\ndb: SERVE 5432\nredis: cat\n")
+    shop.app("up", "-d")
+    assert shop.events("listening") == ["db", "web"]
+
+
+@pytest.mark.slow
 def test_a_slow_server_that_nothing_needs_is_waited_for_and_a_shared_port_is_reported(folder):
     busy = "timeout 3 sh -c 'while :; do :; done'"
     shop = folder("slow", f'[a]\nrun = "{busy}; exec SERVE 80"\n[b]\nrun = "SERVE 80"')

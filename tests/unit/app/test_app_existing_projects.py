@@ -90,6 +90,14 @@ def test_a_procfile_has_foremans_variables_and_options(shop):
             shop.load({".foreman": text})
 
 
+def test_a_procfiles_databases_start_before_release_and_the_others_after_it(shop):
+    text = "web: redis-server & x\nrelease: x\njob: x\ndb: bin/start\ncache: exec redis-server\nmysql: x"
+    parts = shop.load({"Procfile": text, ".foreman": "formation: all=1,mysql=0"}).parts
+    needs = {key: list(part.needs) for key, part in parts.items()}
+    assert needs == {"db": [], "cache": [], "release": ["db", "cache"], "web": ["release"], "job": ["release"]}
+    assert parts["db"].ready == parts["job"].ready  # one that never listens does not block `release`
+
+
 def test_lines_of_a_dotenv_are_read_or_skipped_with_a_warning():
     warnings = []
     text = 'A: secret\n\nK="{"a":1}"\nsource secret\nB="secret\nC=1\nD="x"\nsecret\nP=p${secret}w\nQ=${N:-}\n'

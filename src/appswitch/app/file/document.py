@@ -54,6 +54,7 @@ class AppEntry:
     restart: str = NEVER
     stop_signal: int = signal.SIGTERM
     ready: str | int = AUTO
+    may_not_listen: bool = False  # with AUTO, the parts that need it do not insist on a listener
     opens_any: bool = False  # every port that the part listens on is opened
     opens_privately: bool = False  # likewise, but only for its own user
     options: dict[str, list[str]] = field(default_factory=dict)  # those of `appswitch run`, without `--`

@@ -181,7 +181,8 @@ class Planner:
         arguments = [] if entry.kind == EXTERNAL else _run_arguments(document.path, entry, options, tags, links)
         published = [*options.get("open", ()), *options.get("expose", ())]
         ports = [int(re.findall(r"\d+", text)[-1]) for text in published]  # the last number is the program's port
-        is_server = ports or any(entry.name in other.needs for other in scope.entries.values())
+        is_needed = any(entry.name in other.needs for other in scope.entries.values())
+        is_server = ports or (is_needed and not entry.may_not_listen)
         return Part(
             key=scope.prefix + entry.name,
             kind=entry.kind,

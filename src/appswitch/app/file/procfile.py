@@ -47,12 +47,26 @@ def parse(
         entry.env = {PROCESS_VARIABLE: f"{entry.name}.1"}
     for index, entry in enumerate(entry for entry in entries.values() if entry.kind == RUN):
         entry.env["PORT"] = str(first_port + _PORT_STEP * index)
-        entry.needs, entry.instances = ["release"] if counts.get("release") else [], counts[entry.name]
+        entry.instances = counts[entry.name]
         if entry.name == "web":
             entry.ready, entry.opens_any = LISTEN, True
         else:
             entry.opens_privately = not _is_database(entry)
-    return AppFile(path, {name: entry for name, entry in entries.items() if counts[name]})
+    entries = {name: entry for name, entry in entries.items() if counts[name]}
+    _order_around_release(entries)
+    return AppFile(path, entries)
+
+
+def _order_around_release(entries: Mapping[str, AppEntry]) -> None:
+    """Start the databases before `release`, which usually migrates them, and all other processes after it."""
+    if (release := entries.get("release")) is None:
+        return
+    for entry in (entry for entry in entries.values() if entry.kind == RUN):
+        if entry.name != "web" and _is_database(entry):
+            release.needs.append(entry.name)
+            entry.may_not_listen = True  # it may use a Unix socket, or run in Docker
+        else:
+            entry.needs = ["release"]
 
 
 def expected_port(command: Sequence[str], port: str) -> int:
