@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from typing import Any
 
 from appswitch.cli.ask import ask_own
 from appswitch.cli.main import print_status
@@ -16,9 +17,15 @@ def main(values: Values) -> int:
     if len(values.args) != 1:
         raise UsageError("give one token, as printed by `appswitch token`")
     cluster = collect(values, os.environ, os.geteuid()).cluster.request() | {"token": values.args[0]}
-    result = ask_own(values, JoinCluster(cluster=cluster))
-    message = f"This host is {result['name']} in the cluster {result['label']}."
-    return print_status(f"{message} {result['remark']}" if result.get("remark") else message)
+    return print_status(membership_message(ask_own(values, JoinCluster(cluster=cluster))))
+
+
+def membership_message(cluster: dict[str, Any], *, is_new: bool = False) -> str:
+    """Describe the membership that a running switch reports. `is_new` means that it was in no cluster before."""
+    sentences = [f"This host is {'now ' * is_new}{cluster['name']} in the cluster {cluster['label']}."]
+    if cluster.get("secure"):
+        sentences.append("Its traffic to other hosts is encrypted.")
+    return " ".join([*sentences, cluster.get("remark") or ""]).rstrip()
 
 
 COMMAND = Command(

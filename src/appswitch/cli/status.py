@@ -44,7 +44,7 @@ def _overview_rows(status: Row, show_all: bool) -> Iterator[tuple[str, object]]:
     if "core" in status:  # the optional C extension that speeds up the workers
         yield "core", core.describe(status["core"]["reason"])
     if "launched" in status:  # by the optional C implementation of `appswitch run`
-        yield "launcher", f"has started {status['launched']} programs"
+        yield "launcher", f"has started {status['launched']} program{'s' * (status['launched'] != 1)}"
     yield "run dir", status["run_dir"]
     log = status.get("log", f"{status['run_dir']}/switch.log")
     yield "log", log or "standard error, because it runs in the foreground"

@@ -155,7 +155,7 @@ def _parse_entry(text: str) -> AllowEntry:
     if target == "*":
         raise ValueError("to allow everything, leave the list out; to learn what is needed, use --egress-audit")
     if "," in target or (ports and re.search(r",[^,]*[.:]", ports)):
-        raise ValueError("commas separate only ports: separate entries by spaces")
+        raise ValueError("commas separate only ports: separate entries by spaces, within quotes in a shell")
     target = _normalize_network(target) if _is_network(target) else domains.normalize(target)
     if target == "localhost" or target.endswith(".localhost") or target == "::1" or _is_loopback4(target):
         raise ValueError("localhost is the program's own: to reach a port of the machine's, use --host-port")

@@ -3,6 +3,7 @@
 import asyncio
 import json
 import os
+import re
 import shutil
 import signal
 import socket
@@ -107,7 +108,8 @@ def test_what_cannot_be_secure_does_not_start(hosts):
     plain.cli("leave")
     plain.cli("down")
     assert "not secure" in refusal(plain, "up", "--join", token, "--secure")
-    found(plain)
+    plain.up(*LEAN)  # as the package's unit does
+    assert re.search(r"is now h1 in .* is encrypted", plain.cli(*words, "--node-name", "h1"))
     plain.cli("down")
     assert using.is_clean(plain)
     path = Path(trust_file.path_beside(using.memory(plain)))

@@ -84,7 +84,7 @@ def test_invalid_or_unknown_targets_get_a_helpful_error(switch: Switch, own_acto
         (["no spaces"], "cannot be a name"),
         (["192.0.2.1"], "add a port"),
         (["grocer", "--as", "grover"], "did you mean 'grocer'?"),
-        (["grocer", "--as", "zzzzzz"], "--tag"),
+        (["grocer", "--as", "zzzzzz"], "use --tag, or ask about its name in a policy's [[test]]"),
         (["grocer", "--tag", "group"], "not a tag"),
     ):
         done = switch.control("resolve", *words, status=1)

@@ -29,7 +29,7 @@ def test_errors_show_the_right_form():
         "git@example.com:org/repo.git": "write example.com:22$",
         "example.com/path": "write example.com$",
         ".example.com": r"write \*.example.com for",
-        "a.test,b.test": "by spaces",
+        "a.test,b.test": "by spaces, within quotes",
         "a.test:1,b.test:2": "by spaces",
         "a*.test": "whole first label",
         "*": "leave the list out",

@@ -11,6 +11,7 @@ from typing import Any, NamedTuple
 
 import appswitch
 from appswitch import __version__
+from appswitch.cli.join import membership_message
 from appswitch.cli.main import print_status, warn
 from appswitch.cli.options import Values
 from appswitch.cli.settings import saved, startup
@@ -206,7 +207,7 @@ def _join(switch: RunningSwitch, config: Config) -> str:
     if cluster is None or (token and (token.label != cluster["label"] or not may_skip)):
         cluster = client.request(switch.run_dir, JoinCluster(cluster=config.cluster.request(), rejoin=True))["result"]
         warn_if_isolated(switch.run_dir)
-    return f"This host is {cluster['name']} in the cluster {cluster['label']}. {cluster.get('remark', '')}".rstrip()
+    return membership_message(cluster, is_new=switch.cluster is None)
 
 
 def warn_of_cluster_flags(values: Values) -> None:

@@ -168,7 +168,7 @@ def _find_client(
             return entry.identity, entry
     names = [name for entry in entries if entry.identity.name for name in (entry.identity.name, entry.identity.label)]
     similar = similar_names(wanted, names)
-    hint = f"did you mean {similar[0]!r}?" if similar else "give its tags with --tag instead"
+    hint = f"did you mean {similar[0]!r}?" if similar else "use --tag, or ask about its name in a policy's [[test]]"
     raise SwitchError(f"no program {wanted!r} runs on this host: {hint}")
 
 
