@@ -371,6 +371,14 @@ def test_a_procfiles_release_reaches_its_database(folder):
 
 
 @pytest.mark.slow
+def test_a_procfiles_release_may_create_its_database(folder):
+    shop = folder("archive")
+    shop.write("Procfile", "release: mkdir data\ndb: test -d data && SERVE 5432\n")
+    shop.app("up", "-d")
+    assert shop.events("listening") == ["db"]
+
+
+@pytest.mark.slow
 def test_a_slow_server_that_nothing_needs_is_waited_for_and_a_shared_port_is_reported(folder):
     busy = "timeout 3 sh -c 'while :; do :; done'"
     shop = folder("slow", f'[a]\nrun = "{busy}; exec SERVE 80"\n[b]\nrun = "SERVE 80"')

@@ -8,7 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 from appswitch.app import readiness, status
-from appswitch.app.file.document import ALWAYS, EXTERNAL, LISTEN, ON_FAILURE, ONCE
+from appswitch.app.file.document import ALWAYS, AUTO, EXTERNAL, LISTEN, ON_FAILURE, ONCE, RUN
 from appswitch.app.plan import Part
 from appswitch.app.readiness import Observation
 from appswitch.app.status import InstanceStatus
@@ -47,7 +47,7 @@ def wait_for_needs(
             is_remote = True
         elif status.unsettled(rows, [need.key]):
             waits.append(f"{need.key} {readiness.ready_condition(need)}")
-        elif rows and not is_satisfied(need, rows):
+        elif rows and not is_satisfied(need, rows) and not is_optional(part, need):
             outcome = "has failed" if rows[0].has_failed else "has exited"
             reason = "is blocked" if rows[0].state == status.BLOCKED else outcome
             return WaitReason(status.BLOCKED, f"it needs {need.key}, which {reason}")
@@ -55,6 +55,15 @@ def wait_for_needs(
         return None
     more = f", and {len(waits) - 3} more" if len(waits) > 3 else ""
     return WaitReason(status.WAITING, f"for {', '.join(waits[:3])}{more}", is_remote)
+
+
+def is_optional(part: Part, need: Part) -> bool:
+    """Return whether a dependency may fail, and then starts again after the step that needs it.
+
+    That is a Procfile's database: `release` usually needs it, but may instead create its files. In app.toml, only a
+    dependency in an included application has the condition AUTO.
+    """
+    return part.kind == ONCE and need.kind == RUN and need.ready == AUTO and need.host == part.host
 
 
 def is_satisfied(part: Part, rows: Sequence[InstanceStatus]) -> bool:

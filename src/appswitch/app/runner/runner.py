@@ -364,6 +364,11 @@ class Runner:
             delay = rules.restart_delay(instance.failures)
             instance.restart_at, text = time.monotonic() + delay, f"{detail}; restarting in {delay:g}s"
         self._set_state(instance, state, detail, text)
+        if state == status.DONE:
+            for need in (inst for key in part.needs for inst in self._instances.get(key, ())):
+                if need.state == status.FAILED and rules.is_optional(part, need.part):
+                    need.failures = 0
+                    self._set_state(need, status.WAITING, "", f"starting again, now that {part.key} is done")
 
     def _stop(self, instance: PartInstance, timeout: float) -> None:
         if instance.child:
