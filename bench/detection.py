@@ -170,6 +170,8 @@ CASES: dict[str, tuple[Callable[[Scenario], Figures], str]] = {
     fault.__name__.replace("_", "-"): (fault, "lan")
     for fault in (short_hang, slow, slower, loss, one_pair, no_input, no_output, split, kill, down, hang)
 } | {f"kill-{timings}": (kill, timings) for timings in ("wan", "local")}
+#: These cases are so short that the start of another cluster would distort them.
+_ALONE = ("down", "kill-local")
 
 
 def measure(lab: Lab, cases: Sequence[str]) -> None:
@@ -177,6 +179,12 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
     if os.geteuid() != 0:
         raise Unavailable("network namespaces need root: run this with sudo")
     need("ip", "nft", "iptables")
+    _run_cases(lab, [case for case in cases if case not in _ALONE], report.CLUSTERS)
+    _run_cases(lab, [case for case in cases if case in _ALONE], 1)
+
+
+def _run_cases(lab: Lab, cases: Sequence[str], clusters: int) -> None:
+    """Measure the cases with this many clusters at a time. A case is not recorded if one of its runs fails."""
 
     def run(case: str) -> Figures:
         lab.say(case)
@@ -184,7 +192,7 @@ def measure(lab: Lab, cases: Sequence[str]) -> None:
         with contextlib.ExitStack() as stack:
             return fault(Scenario(stack, timings, report.window(lab.settings)))
 
-    pool = ThreadPoolExecutor(report.CLUSTERS)
+    pool = ThreadPoolExecutor(clusters)
     try:
         runs = {case: [pool.submit(run, case) for _ in range(report.runs(lab.settings))] for case in cases}
         for case, futures in runs.items():

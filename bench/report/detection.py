@@ -54,7 +54,7 @@ def files(run: Run) -> dict[str, str]:
         [label, *(spread(results.get(CASE, case, state), 0) for state in (SUSPECT, FAILED))]
         for case, label in ALARMS.items()
     ]
-    method = f"Each case runs on {runs(run.settings)} new clusters, and up to {CLUSTERS} clusters run at a time."
+    method = f"Each case runs on {runs(run.settings)} new clusters. The slow cases run {CLUSTERS} clusters at a time."
     text = f"""
 # Failure detection, measured
 

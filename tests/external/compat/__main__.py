@@ -27,7 +27,7 @@ BUILD = ROOT / "build" / "compat"
 
 
 def main() -> int:
-    """Exit status: 1 when a case that passes natively failed under AppSwitch, and nothing is known of why."""
+    """Return 1 if a package could not be installed, or if a case failed under AppSwitch for no known reason."""
     parser = argparse.ArgumentParser(prog="python -m external.compat", description=__doc__)
     parser.add_argument("words", nargs="*", help="only cases whose program or name contains one of these")
     parser.add_argument("--lane", action="append", choices=list(LANES), help="only this lane (repeatable)")
@@ -68,7 +68,7 @@ def main() -> int:
         for row in saved.values()
         if row.lane != "native" and row.key[:2] not in explained and judged(row, saved.get((*row.key[:2], "native")))
     ]
-    return 1 if wrong else 0
+    return 1 if wrong or lacking else 0
 
 
 def _matches(case: Case, words: list[str]) -> bool:
