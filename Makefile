@@ -207,11 +207,12 @@ test-packages: packages
 kernels: bpf
 	@PYTHONPATH=tools $(VENV_PYTHON) -m kernels $(KERNELS_ARGS)
 
-# The demo with each interpreter in PYTHONS.
+# The demo with each interpreter in PYTHONS. Those that are missing come from conda-forge, which needs micromamba.
 pythons: core
 	@tools/debian-packages.sh curl >/dev/null
 	@for python in $(PYTHONS); do \
-	  PYTHON=$$python tools/venv.sh build/python && build/python/bin/python tools/demo.py >/dev/null || exit 1; \
+	  python=$$(tools/python.sh "$$python" build/interpreters) && PYTHON=$$python tools/venv.sh build/python || exit 1; \
+	  build/python/bin/python tools/demo.py >build/python/demo.log || { cat build/python/demo.log; exit 1; }; \
 	  echo "It works with $$(build/python/bin/python --version)"; \
 	done
 
@@ -234,6 +235,7 @@ soak: dev
 	  --kills 1000 --within 1 --requests 100000 \
 	  tests/system/kernel/test_kernel_takeover.py --handovers 100 tests/system/secure/long_secure_tunnel.py \
 	  tests/system/secure/long_secure_model.py \
+	  tests/system/hosts/long_hosts_upgrade.py \
 	  tests/system/switch/test_switch_restarts.py::test_memory_stays_flat_over_restarts --restarts 1000 $(SOAK_ARGS)
 	@$(if $(SOAK_ARGS),,$(MAKE) --no-print-directory test-no-core NO_CORE_TESTS='other_mode or same_without_core')
 

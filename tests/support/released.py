@@ -18,7 +18,7 @@ from .upgrading import install
 
 Command = Callable[[Person], Path]
 
-_LAUNCHER = """#!{python} -P
+_LAUNCHER = """#!{interpreter}
 import sys
 sys.path.insert(0, {source!r})
 from appswitch.linux import features
@@ -42,7 +42,9 @@ class Versions:
         if not command.exists():
             command.parent.mkdir()
             python = self.today(person).with_name("python")
-            command.write_text(_LAUNCHER.format(python=python, source=str(self._place / "src")))
+            launcher = self._place / "appswitch-launcher"
+            interpreter = f"{launcher} {python}" if launcher.exists() else f"{python} -P"
+            command.write_text(_LAUNCHER.format(interpreter=interpreter, source=str(self._place / "src")))
             command.chmod(0o755)
         return command
 
@@ -51,6 +53,16 @@ class Versions:
         needs.need("clang")
         needs.extract(self._place, self._version, "native/bpf", "tools/build_bpf.py")
         subprocess.run([sys.executable, self._place / "tools/build_bpf.py"], check=True)
+
+    def build_native(self) -> None:
+        """Compile the core and the launcher, if the released version has them. Call this before `released`."""
+        needs.need("gcc")
+        for part, since, *words in (("core", "0.2.0"), ("launcher", "0.3.0", self._place / "appswitch-launcher")):
+            if self._version >= since:
+                tool = f"tools/build_{part}.py"
+                needs.extract(self._place, self._version, "native", tool)
+                environment = {"PATH": PATH, "PYTHONPATH": str(self._place / "src")}
+                subprocess.run([sys.executable, self._place / tool, *words], env=environment, check=True)
 
     def replace_files(self, version: str) -> None:
         """Install today's files over the released ones, as pip does, and call them `version`."""
