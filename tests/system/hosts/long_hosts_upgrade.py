@@ -74,6 +74,15 @@ class Traffic:
             lambda: f"more requests than {before}: {self._outcomes(actors)}",
         )
 
+    def excuse_closed_port(self, upgraded):
+        """Wait until the other hosts know a server's new port, and forget their failed connections to the old one."""
+        wait_until(lambda: all(host.table() == upgraded.table() for host in self._hosts), lambda: "the same tables")
+        self.proceed()
+        for host, client in self._clients:
+            if host is not upgraded:
+                for outcome in ("ECONNREFUSED", "ECONNRESET", "EPIPE", "received b''"):
+                    client(f"outcomes['new TCP to server-{upgraded.number}'].pop({outcome!r}, 0)")
+
     def finish(self):
         """Stop the clients, and check what they saw. Return the totals."""
         for host, actor in self._clients + self._intruders:
@@ -143,6 +152,8 @@ def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, 
         use(host, versions.today)
         host.up("--upgrade")
         assert (roles(host)["supervisor"] != old["supervisor"], host.ask("status")["version"]) == (True, __version__)
+        if version == "0.1.0":  # its workers do not hand over their ports (docs/operating.md#from-older-versions)
+            traffic.excuse_closed_port(host)
         traffic.add_clients(host)
         traffic.proceed()
     print(f"\n{version}, {kind}, founder {founder}: {traffic.finish()}")
