@@ -96,9 +96,11 @@ class Traffic:
         return dict(sum((*allowed.values(), *denied.values()), Counter()))
 
 
-def identities(host):
-    """Return the service table without the real sockets, which an upgrade may replace."""
-    return sorted([row[key] for key in ("host", "name", "vip", "port", "protocol", "tags")] for row in host.services())
+def identities(host, version):
+    """Return the service table, without the real ports that an upgrade from this version replaces."""
+    keys = ("host", "name", "vip", "port", "protocol", "tags")
+    kept = {"tcp": keys if version == "0.1.0" else (*keys, "address", "instance"), "udp": keys}
+    return sorted([row[key] for key in kept[row["protocol"]]] for row in host.services())
 
 
 def stored(host, *, policy, secure):
@@ -146,7 +148,7 @@ def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, 
 
     traffic = Traffic(pair, actor_on, "shop" if has["policy"] else "guests")
     traffic.proceed()
-    before, services = [stored(host, **has) for host in pair], [identities(host) for host in pair]
+    before, services = [stored(host, **has) for host in pair], [identities(host, version) for host in pair]
     for host in pair if founder == "first" else reversed(pair):
         old = roles(host)
         use(host, versions.today)
@@ -157,7 +159,7 @@ def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, 
         traffic.add_clients(host)
         traffic.proceed()
     print(f"\n{version}, {kind}, founder {founder}: {traffic.finish()}")
-    assert [identities(host) for host in pair] == services
+    assert [identities(host, version) for host in pair] == services
     assert [stored(host, **has) for host in pair] == before
 
     # The files suffice for a restart of the whole cluster, and the released version's token still admits a host.

@@ -5,8 +5,11 @@ import signal
 from collections.abc import Callable
 from pathlib import Path
 
+import pytest
+
 from support.hosts import Hosts
 from support.program import wait_until
+from support.released import Versions, use
 from support.upgrading import OURS, install, up
 from system.service.acting import Actor
 
@@ -56,3 +59,16 @@ def test_no_connection_of_another_host_is_refused(hosts: Callable[..., Hosts], a
     # What the dead had accepted and not handed on is lost; nothing is refused.
     assert set(client("calling.stop()")) <= {"heard", "ended", "ECONNRESET", "EPIPE"}
     assert here.services("web")[0]["address"] == before["address"]
+
+
+@pytest.mark.parametrize("version", ["0.2.0", "0.3.0"])
+def test_the_real_ports_of_a_released_version_stay_open(hosts, actor_on, appswitch_command, public, version) -> None:
+    [host] = hosts(1)
+    use(host, Versions(appswitch_command, public, version).released)
+    host.up("--node-interface", "eth0", "--workers", "1")
+    actor_on(host, "web")("listener = listen(80)")
+    before = host.table()
+    use(host, appswitch_command)
+    host.up("--upgrade")
+    host.cli("key", "add")  # returns when the new router's settings have reached the worker
+    assert host.table() == before

@@ -118,6 +118,8 @@ class Cluster:
         if (item := self._keeper.stored.get("cluster")) is not None:
             self.membership = self._with_host_state(Membership.of(item.document["membership"]))
             self.node = LocalNode.from_document(item.document["node"])
+            if self.node.host:  # 0.3.0 stored no label, and any later change of the node would close all real ports
+                self.node = replace(self.node, label=self.membership.label)
             with suppress(OSError), closing(Table(self._run_dir.table)) as table:
                 table.announce_drain()  # an earlier version may have drained this host
             self._join_seeds = list(self.membership.seeds)
