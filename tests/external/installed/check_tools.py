@@ -29,6 +29,8 @@ from support.switch import PATH, Switch
 
 __all__ = ["follow"]
 
+pytestmark = pytest.mark.slow
+
 TOOLS = ("uv", "pipx")
 #: The variables that tell the tools how to reach the package index.
 INDEX_SETTINGS = re.compile(r"(PIP|UV)_.*(INDEX|CERT|TIMEOUT).*|SSL_CERT_.*|(https?|no)_proxy", re.IGNORECASE)
@@ -131,7 +133,7 @@ def test_it_is_complete_and_knows_its_version(home: Home) -> None:
 
 @as_user
 def test_the_readme(follow: Follow) -> None:
-    follow(["appswitch doctor", *readme_without_git()])
+    follow(readme_without_git())
 
 
 @as_user
