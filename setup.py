@@ -1,6 +1,7 @@
 """The compiled core, for wheels; all else is in pyproject.toml. Where it cannot be built, AppSwitch comes without."""
 
 import os
+import shutil
 import sys
 from pathlib import Path
 
@@ -15,6 +16,8 @@ import build_runtime  # noqa: E402
 
 class BuildWithRuntime(build_py):
     def run(self) -> None:
+        if not self.editable_mode:  # an earlier build in this clone may have left files of another version
+            shutil.rmtree(Path(self.build_lib, "appswitch"), ignore_errors=True)
         super().run()
         if not self.editable_mode:
             build_runtime.build(Path(self.build_lib))
