@@ -14,11 +14,14 @@ SIZE = "4M"
 
 @IPERF2.case("TCP, reverse, both ways at once")
 def two(scene: Scene) -> None:
-    server = scene.server("perf", ["iperf", "-s"], 5001)
     for words in ([], ["-r"], ["-d"], ["--reverse"], ["--full-duplex"]):
+        # Each test gets a new server, because that of 2.1.8 can corrupt its heap when parallel streams end.
+        server = scene.server("perf", ["iperf", "-s"], 5001)
         # With a name: in some of these tests the server connects to the client.
         told = scene.client(["iperf", "-c", "perf", "-n", SIZE, *words], name="client", seconds=30)
         assert "bits/sec" in told, f"{words}: {told}"
+        server.kill()
+    server = scene.server("perf", ["iperf", "-s"], 5001)
     loop = f"for i in $(seq {scene.effort.one_after_the_other}); do iperf -c perf -n 64K -y C || exit 1; done"
     told = scene.client(["sh", "-c", loop], trace=False, seconds=180)
     assert len(told.splitlines()) == scene.effort.one_after_the_other, told
