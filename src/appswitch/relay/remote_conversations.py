@@ -217,6 +217,8 @@ class RemoteConversations:
         row = self._table.service(original.row) if original.row else None
         host = original.host if row is None else row.host
         peer = replace(original, address=address, port=received.source_port, row=b"", host=host, version=0)
+        if received.kind == datagram.DATA:  # the sender may be another instance with the same address
+            peer.instance = 0
         program_hops = self._flows.hops(program.id)
 
         def reply_key(candidate: int) -> bytes:

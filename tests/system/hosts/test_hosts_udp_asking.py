@@ -179,3 +179,16 @@ def test_a_host_that_does_not_answer_is_no_refusal(pair: Hosts, udp_on: Start) -
     finally:
         there.namespace.pass_all()
     assert client("talk(c, b'?')") == "?"
+
+
+def test_a_reply_reaches_the_instance_that_asked_while_the_server_talks_to_another(pair, udp_on) -> None:
+    one, two = pair
+    called, asking, server = udp_on(one, "twins"), udp_on(one, "twins"), udp_on(two, "caller")
+    called("s = udp(700); echo(s)")
+    server("s = udp(800)")
+    two.wait_service("twins", 700)
+    one.wait_service("caller", 800)
+    assert server("answer_of(s, b'?', ('twins', 700))[0].decode()") == "?"
+    server("s.settimeout(None); echo(s)")
+    asking("c = udp(); c.connect(('caller', 800))")
+    assert asking("talk(c, b'!', tries=15)") == "!"
