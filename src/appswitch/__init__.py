@@ -3,4 +3,4 @@
 ARCHITECTURE.md gives an overview, and each package's docstring describes its contents.
 """
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
