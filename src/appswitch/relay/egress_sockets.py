@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import _socket
 import errno
+import resource
 import select
 import socket
 import struct
@@ -28,7 +29,9 @@ from appswitch.relay.kept_sockets import PREFIX, STREAM_LENGTH, KeptSockets
 from appswitch.relay.program import RelayProgram
 
 #: Idle seconds after which the relay checks that the program's socket still exists, and the limit per program.
-IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 256
+IDLE_TIMEOUT, MAX_PER_PROGRAM = 180.0, 1024
+#: A program's limit starts here, and doubles only while nearly all of its sockets are still open.
+_FIRST_LIMIT = 256
 _READS_PER_EVENT = 64
 _MAX_DATAGRAM = 65535
 _SOCKET_TYPE = socket.SOCK_DGRAM | socket.SOCK_NONBLOCK
@@ -77,6 +80,7 @@ class EgressSockets:
     #: Each socket with its idle timer. Packets only update `last_used`, which the timer reads when it fires.
     _open: dict[EgressSocket, int] = field(default_factory=dict)
     _by_program: dict[int, dict[tuple[bytes, int], EgressSocket]] = field(default_factory=lambda: defaultdict(dict))
+    _raised_limits: dict[int, int] = field(default_factory=dict)  # by program
 
     def get(self, program: RelayProgram, source: bytes, port: int, host_port: int = 0) -> EgressSocket:
         """Return the egress socket for the program's address and port, creating it if needed. Raises OSError.
@@ -87,8 +91,8 @@ class EgressSockets:
         sockets = self._by_program[program.id]
         if (source, port) in sockets:
             return sockets[source, port]
-        if len(sockets) >= MAX_PER_PROGRAM:
-            self._evict(program.id)
+        if len(sockets) >= self._raised_limits.get(program.id, _FIRST_LIMIT):
+            self._make_room(program.id)
         key = f"{PREFIX}egress/{program.id}/{source.hex()}/{port}"
         if inherited := self._kept.take(key):
             sock = _socket.socket(fileno=inherited[0])
@@ -124,11 +128,19 @@ class EgressSockets:
         if egress.received >= STREAM_LENGTH:
             self._kept.keep(egress.key, egress.sock.fileno())
 
-    def _evict(self, owner: int) -> None:
-        """Close an eighth of a program's sockets: first those that it has closed, then the least recently used."""
+    def _make_room(self, owner: int) -> None:
+        """Close an eighth of a program's sockets: first those that it has closed, then the least recently used.
+
+        An open socket may be waiting for a reply, so the limit doubles instead if it can, up to a sixteenth of the
+        relay's descriptors.
+        """
         oldest_first = sorted(self._by_program[owner].values(), key=attrgetter("last_used"))
-        closed = islice((egress for egress in oldest_first if not self._is_open(egress)), MAX_PER_PROGRAM // 8)
-        for egress in list(dict.fromkeys([*closed, *oldest_first]))[: MAX_PER_PROGRAM // 8]:
+        count, doubled = len(oldest_first) // 8, 2 * len(oldest_first)
+        closed = list(islice((egress for egress in oldest_first if not self._is_open(egress)), count))
+        if len(closed) < count and doubled <= min(MAX_PER_PROGRAM, resource.getrlimit(resource.RLIMIT_NOFILE)[1] // 16):
+            self._raised_limits[owner] = doubled
+            return
+        for egress in list(dict.fromkeys([*closed, *oldest_first]))[:count]:
             self._on_expire(egress)
 
     def send(self, egress: EgressSocket, to: Address, payload: bytes, tos: int, now: float) -> int:
@@ -188,6 +200,7 @@ class EgressSockets:
             del sockets[egress.source, egress.port]
             if not sockets:
                 del self._by_program[egress.program.id]
+                self._raised_limits.pop(egress.program.id, None)
             with suppress(OSError, ValueError):
                 self._loop.forget(egress.sock.fileno())
             self._kept.close(egress.key, egress.sock, egress.program.sandbox_id)

@@ -1,6 +1,7 @@
 """The host's sockets for what leaves AppSwitch, on the machine's loopback."""
 
 import os
+import resource
 import socket
 import time
 from collections.abc import Iterator
@@ -48,13 +49,17 @@ class Bench:
 
 
 @pytest.fixture
-def bench() -> Iterator[Bench]:
+def bench(monkeypatch: pytest.MonkeyPatch) -> Iterator[Bench]:
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (limits[1], limits[1]))  # as the relay does
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (65536, 65536))
     made = Bench()
     yield made
     for outlet in made.outlets.all():
         made.outlets.close(outlet)
     assert made.loop.next_timeout() is None
     made.loop.close()
+    resource.setrlimit(resource.RLIMIT_NOFILE, limits)
 
 
 @pytest.fixture
@@ -104,6 +109,26 @@ def test_idle_outlets_stay_while_the_program_keeps_its_socket(bench: Bench) -> N
 def test_closed_outlets_are_evicted_first(bench: Bench) -> None:
     for port in range(MAX_PER_PROGRAM):
         bench.open(port).last_used = float(port)
-    bench.closed.update((77, 200))
-    bench.open(1000)
-    assert bench.ports() == {*range(MAX_PER_PROGRAM // 8 - 2, MAX_PER_PROGRAM), 1000} - {77, 200}
+    bench.closed.update((377, 700))
+    bench.open(5000)
+    assert bench.ports() == {*range(MAX_PER_PROGRAM // 8 - 2, MAX_PER_PROGRAM), 5000} - {377, 700}
+
+
+def test_a_program_that_keeps_its_sockets_open_gets_more_outlets(bench: Bench) -> None:
+    """A resolver has a socket for each pending query, and an evicted outlet loses the reply."""
+    for port in range(500):
+        bench.open(port)
+    assert bench.ports() == set(range(500))
+
+
+def test_closed_sockets_do_not_raise_the_limit(bench: Bench) -> None:
+    for port in range(500):
+        bench.closed.add(bench.open(port).port)
+    assert len(bench.ports()) <= 256
+
+
+def test_the_limit_does_not_rise_if_descriptors_are_scarce(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(resource, "getrlimit", lambda _: (4096, 4096))
+    for port in range(500):
+        bench.open(port)
+    assert len(bench.ports()) <= 256
