@@ -10,7 +10,7 @@ static int flags_of(const struct call *call) { return call->raw.data.nr == SYS_a
 static Object inherit(Object listener, int end, enum kind kind)
 {
     Object inherited = GET(listener, inherited), options = GET(listener, options);
-    if (length(inherited) > MAX_INHERITED || (kind != UNIX && length(options)))
+    if (length(inherited) > MAX_INHERITED || (kind != UNIX && length(options) > MAX_INHERITED))
         return PYTHON(inherit, listener, integer(end), integer(kind));
     if (kind == TCP || kind == INGRESS)
         reset_at_close(end, false);
@@ -24,6 +24,15 @@ static Object inherit(Object listener, int end, enum kind kind)
         return NULL;
     options = keep(PyDict_Copy(options));
     discard(options, TUPLE(integer(IPPROTO_TCP), integer(TCP_DEFER_ACCEPT)));
+    if (kind != UNIX) {
+        Object option, value;
+        for (Py_ssize_t at = 0; PyDict_Next(options, &at, &option, &value);) {
+            size_t size;
+            const char *data = as_bytes(value, &size);
+            option_apply(end, option, data, (socklen_t)size);
+        }
+        set_int_option(end, SOL_SOCKET, SO_PRIORITY, 0); /* IP_TOS sets it, but not by inheritance */
+    }
     return options;
 }
 

@@ -236,6 +236,7 @@ size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t 
 
 /* arrivals.c, options.c, socket_names.c, pass_through.c, outside.c, loop.c */
 void accept_arrival(Object arrivals, Object listener);
+void option_apply(int sock, Object option, const void *value, socklen_t size);
 bool handle_getsockopt(struct call *);
 bool handle_setsockopt(struct call *);
 bool handle_getsockname(struct call *);

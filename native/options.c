@@ -3,6 +3,21 @@
  */
 #include "core.h"
 
+/* Apply a value that was read from another socket, as sockets.apply_options() does. `option` is (level, name). */
+void option_apply(int sock, Object option, const void *value, socklen_t size)
+{
+    int half;
+    if (contains(SUPPORT(DEVICE_OPTIONS), option))
+        return;
+    if (size >= sizeof half && contains(SUPPORT(DOUBLED_OPTIONS), option)) {
+        memcpy(&half, value, sizeof half);
+        half /= 2;
+        value = &half;
+        size = sizeof half;
+    }
+    setsockopt(sock, (int)as_int(item(option, 0)), (int)as_int(item(option, 1)), value, size);
+}
+
 static Object key_of(const struct call *call) { return TUPLE(integer(IPPROTO_TCP), integer(INT_ARGUMENT(call, 2))); }
 
 static bool leave_to_kernel(const struct call *call)

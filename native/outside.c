@@ -110,7 +110,7 @@ static int open_socket(const struct attempt *attempt)
     return sock;
 }
 
-/* Copy the options that the program has set by trapped calls, as sockets.apply_options() does. */
+/* Copy the options that the program has set by trapped calls. */
 static void copy_touched_options(const struct attempt *attempt, int ours)
 {
     Object options = keep(PySequence_Tuple(attempt->touched));
@@ -119,11 +119,8 @@ static void copy_touched_options(const struct attempt *attempt, int ours)
         int level = (int)as_int(item(option, 0)), name = (int)as_int(item(option, 1));
         int value[MAX_OPTION_SIZE / sizeof(int)] = {0};
         socklen_t size = sizeof value;
-        if (contains(SUPPORT(DEVICE_OPTIONS), option) || getsockopt(attempt->sock, level, name, value, &size))
-            continue;
-        if (contains(SUPPORT(DOUBLED_OPTIONS), option))
-            value[0] /= 2;
-        setsockopt(ours, level, name, value, size);
+        if (!getsockopt(attempt->sock, level, name, value, &size))
+            option_apply(ours, option, value, size);
     }
 }
 

@@ -228,6 +228,20 @@ for function in (c.getsockname, c.getpeername):
     assert (grown["in_python"], grown["core_calls"]) == (0, traps)
 
 
+def test_a_tcp_connection_inherits_its_listeners_options_without_python(switch, actor_on):
+    server, client = actor_on(switch, ip="10.1.21.1"), actor_on(switch, options=["--transport", "tcp"])
+    server("l = listen(80); l.setsockopt(IPPROTO_TCP, TCP_NODELAY, 1)")  # as HAProxy does
+    server("l.setsockopt(SOL_SOCKET, SO_SNDBUF, 40000); l.setsockopt(IPPROTO_IP, IP_TOS, 16)")
+
+    def connection():
+        client("s = socket(); s.connect(('10.1.21.1', 80))")
+        server("s, _ = take(l)")
+
+    assert counted(switch, connection)["in_python"] == 0
+    options = "(IPPROTO_TCP, TCP_NODELAY), (SOL_SOCKET, SO_SNDBUF), (IPPROTO_IP, IP_TOS), (SOL_SOCKET, SO_PRIORITY)"
+    assert server(f"[s.getsockopt(*option) for option in ({options})]") == [1, 80000, 16, 0]
+
+
 def test_getsockname_of_listeners(switch, actor_on):
     program = actor_on(switch, ip="10.1.8.1")
     program("listeners = [listen(80), listen(81, '10.1.8.1'), listen(82, '::')]")
