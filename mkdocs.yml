@@ -49,7 +49,6 @@ nav:
       - security.md
       - compatibility.md
       - suites.md
-      - core.md
   - Performance:
       - Summary: performance.md
       - Workloads: workload-benchmarks.md

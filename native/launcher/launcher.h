@@ -1,4 +1,4 @@
-/* The compiled launcher of `appswitch run` (docs/core.md). A function returns false to leave the start to Python. All
+/* The compiled launcher of `appswitch run` (../README.md). A function returns false to leave the start to Python. All
  * descriptors are close-on-exec, so none needs closing after a failure.
  */
 #pragma once
