@@ -92,5 +92,6 @@ def admitting_token(
         why = ", because a host that joined with it was removed" if token.id in burned else ""
         raise Untrusted(f"the token is {state}{why}: {_NEW_TOKEN_HINT}")
     if not fnmatchcase(name.lower(), token.hosts):
-        raise Untrusted(f"the token admits only hosts named {token.hosts}, not {name}: set a name with --node-name")
+        advice = "set such a name with --node-name, or use another token"
+        raise Untrusted(f"the token admits only hosts named {token.hosts}, not {name}: {advice}")
     return token

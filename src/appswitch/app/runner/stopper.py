@@ -15,7 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.linux import program_processes
 
-_SIGKILL_HINT = ", because it did not exit in time: it may need another stop-signal"
+_SIGKILL_HINT = ", because it did not exit in time: it may need another stop-signal, which an app.toml can set"
 
 
 class StopRequest(NamedTuple):
