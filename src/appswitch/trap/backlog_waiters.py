@@ -19,8 +19,11 @@ class BacklogWaiters:
 
     def __init__(self, events: Events) -> None:
         self._events = events
-        self._waiting: Final[dict[int, dict[int, Callable[[], None]]]] = {}
+        #: For each listener: the callback and the timer of each waiter, by its position.
+        self._waiting: Final[dict[int, dict[int, tuple[Callable[[], None], int]]]] = {}
         self._order = itertools.count()
+        #: The position of the waiter whose callback is running, by its listener, until it waits again.
+        self._retrying: dict[int, int] = {}
         #: Each waiting connection's listener row and virtual addresses, by our descriptor of the server's socket.
         self.held: Final[dict[int, tuple[Service, Note]]] = {}
 
@@ -38,10 +41,13 @@ class BacklogWaiters:
         self.wait(row.cookie, release)
 
     def wait(self, cookie: int, callback: Callable[[], None]) -> None:
-        """Call `callback` when there may be space: after an accept() in this worker, or after RETRY_INTERVAL."""
-        key = next(self._order)
-        self._waiting.setdefault(cookie, {})[key] = callback
-        self._events.call_later(RETRY_INTERVAL, lambda: self._run_waiter(cookie, key))
+        """Call `callback` when there may be space: after an accept() in this worker, or after RETRY_INTERVAL.
+
+        A callback that waits again keeps its position. Otherwise it could starve in a long line.
+        """
+        key = self._retrying.pop(cookie, next(self._order))
+        timer = self._events.call_later(RETRY_INTERVAL, lambda: self._run_waiter(cookie, key))
+        self._waiting.setdefault(cookie, {})[key] = callback, timer
 
     def wake_one(self, cookie: int) -> None:
         """Wake the first waiter, because a connection was taken from this listener's queue."""
@@ -49,11 +55,16 @@ class BacklogWaiters:
             self._events.call_at(0.0, lambda: self._run_waiter(cookie))
 
     def _run_waiter(self, cookie: int, key: int | None = None) -> None:
-        """Run the waiter with this key unless it has already run. Without a key, run the oldest."""
+        """Run the waiter at the position `key`, or else the oldest."""
         if (waiting := self._waiting.get(cookie)) is None:
             return
-        callback = waiting.pop(next(iter(waiting)) if key is None else key, None)
-        if not waiting:
-            del self._waiting[cookie]
-        if callback is not None:
+        key = self._retrying[cookie] = next(iter(waiting)) if key is None else key
+        callback, timer = waiting[key]
+        self._events.cancel(timer)
+        try:
             callback()
+        finally:
+            if self._retrying.pop(cookie, None) is not None:
+                del waiting[key]
+                if not waiting:
+                    del self._waiting[cookie]
