@@ -97,10 +97,11 @@ class Loads:
     def close(self) -> None:
         self._passers.stop()
 
-    def finish(self, within: float | None = None) -> str:
+    def finish(self, within: float | None = None, restart_time: float = 0.0) -> str:
         """What has happened, in words; AssertionError when anything was lost or is left over.
 
         `within`: the seconds that a call may take more than the machine itself let programs wait.
+        `bind()` may take `restart_time` longer: a closed port is free only when a new keeper has started Python.
         """
         self.close()
         # The clients first: they are not to see their servers end.
@@ -118,7 +119,8 @@ class Loads:
         )
         assert [item for found in results for item in found["wrong"]] == [], told
         assert set(self._passers.outcomes) <= {"passed", "not started"}, told
-        assert within is None or max(longest.values()) <= within + longest["speak"], told
+        delays = longest | {"bind": longest["bind"] - restart_time}
+        assert within is None or max(delays.values()) <= within + longest["speak"], told
         # The one fault that is known (docs/operating.md#crashes).
         assert {what for what in seen if what.startswith("accept gave")} <= {"accept gave 0"}, told
         self._look_for_leftovers()

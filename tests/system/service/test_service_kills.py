@@ -40,7 +40,7 @@ def test_kills_at_any_moment(
         told = f"seed {seed}: {dict(killed)}, supervisors and keepers replaced within {slowest:.2f} s"
         # A supervisor that is killed itself may not have heard yet of another's death.
         assert 0 < status(switch)["restarts"] <= killed.total(), told
-        print(f"{told}\n{loads.finish(pytestconfig.getoption('--within'))}")
+        print(f"{told}\n{loads.finish(pytestconfig.getoption('--within'), slowest)}")
 
 
 def kill_at_random(switch: Switch, rng: random.Random, kills: int) -> tuple[Counter[str], float]:
