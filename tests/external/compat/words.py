@@ -25,7 +25,8 @@ The switch runs as root, and so do the programs, unless they refuse to. A case p
 CANNOT = """
 ## What cannot work
 
-Each of these fails at once, with the error that programs get on a host without the feature:
+Each of these fails at once, with the error that programs get on a host without the feature. Multicast, broadcast and
+`ping` do work in [containers](containers.md).
 
 ROWS
 
