@@ -119,7 +119,7 @@ def test_a_container_serves_with_each_docker_option(docker: Machine, options: st
 
 
 def test_the_manuals_compose_file_with_its_health_check(docker: Machine) -> None:
-    text = re.findall(r"```yaml\n(version.*?)```", PAGE, re.DOTALL)[0].replace("image: busybox", f"image: {BOX}")
+    text = re.findall(r"```yaml\n(services.*?)```", PAGE, re.DOTALL)[0].replace("image: busybox", f"image: {BOX}")
     (docker.folder / "docker-compose.yml").write_text(text)
     docker.sh("docker-compose -p shop up -d")
     client = docker.sh("docker ps -aqf name=shop.client")
