@@ -12,7 +12,7 @@ theme:
 
 markdown_extensions:
   - toc:
-      permalink: "#"
+      permalink: " "  # site.css draws the sign, which keeps it out of search results
 
 validation:
   omitted_files: warn
