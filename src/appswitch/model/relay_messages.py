@@ -15,11 +15,15 @@ ID_SIZE = 8
 
 
 class WhoListens(NamedTuple):
-    """Asks whether any host has a TCP listener at this address that is not in the table yet. There may be no answer."""
+    """Asks whether any host has a TCP listener at this address that is not in the table yet. There may be no answer.
+
+    If `destination` is the client's own virtual IP, `own_address` is what it connects to, such as ::1. Else it is zero.
+    """
 
     destination: bytes
     port: int
     number: bytes
+    own_address: bytes = bytes(16)
 
 
 class WillBind(NamedTuple):
@@ -63,7 +67,7 @@ class RelayAnswer(NamedTuple):
 Message = WhoListens | WillBind | Bound | ContainerBound | RelayAnswer
 
 _FORMATS: dict[type[Message], tuple[bytes, struct.Struct]] = {
-    WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s")),
+    WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s16s")),
     WillBind: (b"W", struct.Struct(f"!QH{ID_SIZE}s")),
     Bound: (b"B", struct.Struct("!QQH")),
     ContainerBound: (b"O", struct.Struct(f"!QQH16sH?{ID_SIZE}s")),

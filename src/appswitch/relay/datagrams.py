@@ -19,7 +19,7 @@ from dataclasses import replace
 from typing import Any
 
 from appswitch.dns.forward import Stats
-from appswitch.header.datagram import ANSWER, DATA, TELL, Datagram
+from appswitch.header.datagram import ANSWER, DATA, DENIED, TELL, Datagram
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model.address import is_link_local
 from appswitch.model.containers import detours, engine_tags
@@ -32,7 +32,7 @@ from appswitch.model.routing import balance
 from appswitch.model.routing.balance import must_leave, undrained
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Reach, Refuse
-from appswitch.model.service import UDP, PeerEndpoint, Service
+from appswitch.model.service import UDP, Service
 from appswitch.model.states import CHECK, FAILING
 from appswitch.relay import packets, policy_changes
 from appswitch.relay.affinity import Affinity, PinnedInstance
@@ -42,8 +42,10 @@ from appswitch.relay.egress_conversations import EgressConversations, OutsidePee
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePeer, EnginePorts
 from appswitch.relay.fast_path import FastPath
+from appswitch.relay.host_queries import HostAnswer, HostQueries
 from appswitch.relay.journal import first_datagram
 from appswitch.relay.kept_sockets import KeptSockets
+from appswitch.relay.listener_queries import ListenerQueries
 from appswitch.relay.local import LocalConversations
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.multicast import Multicast
@@ -53,7 +55,7 @@ from appswitch.relay.packets import FourTuple, Packet, Reason
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.readdress import parse_icmp_error, rewrite
-from appswitch.relay.receiver_queries import TCP_QUERY_SIZE, ListenerQueries, ReceiverQueries, ReceiverQuery
+from appswitch.relay.receiver_queries import ReceiverQueries, ReceiverQuery
 from appswitch.relay.recording import ConversationRecorder
 from appswitch.relay.remote_conversations import DENIAL_TTL, MAX_CANDIDATES, RemoteConversations
 from appswitch.relay.repeats import Repeats
@@ -116,10 +118,9 @@ class UdpRouter:
         self._route_cache = RouteCache(table, routes)
         self.neighbours = Neighbours(table, routes, outcomes)
         last_query = time.monotonic_ns()  # above the previous process's, whose answers may still arrive
-        self._listener_queries = ListenerQueries(relays, table, stats, last_query)
-        self._receiver_queries = ReceiverQueries(
-            loop, relays, table, stats, self._on_receiver, self._on_no_receiver, last_query
-        )
+        self._host_queries = HostQueries(loop, relays, table, stats, last_query)
+        self._listener_queries = ListenerQueries(self._host_queries, table)
+        self._receiver_queries = ReceiverQueries(self._host_queries, table, self._on_query_result)
         self._loopback = loopback = Loopback(loop, run_dir)
         self._engine_ports = EnginePorts(
             loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
@@ -185,10 +186,8 @@ class UdpRouter:
             self.gateways.on_dns_answer(received)
         elif received.kind != TELL:  # TELL is the answer to one of this relay's queries
             self._remote.on_datagram(received, address, time.monotonic())
-        elif len(received.payload) == TCP_QUERY_SIZE + 1:  # an answer repeats its query, and adds one byte
-            self._listener_queries.on_answer(received)
         else:
-            self._receiver_queries.on_answer(received, time.monotonic())
+            self._host_queries.on_answer(received)
 
     def _on_gateways_change(self) -> None:
         """Drop the conversations whose egress gateway is gone or has been replaced."""
@@ -260,7 +259,6 @@ class UdpRouter:
         self.multicast.detach(program)
         self._loopback.detach(program)
         self._sandboxes.detach(program)
-        self._receiver_queries.cancel_all(program)
         self._route_cache.clear()
         self.fast_paths.pop(program.id, None)
         self._programs.pop(program.id, None)
@@ -420,14 +418,14 @@ class UdpRouter:
             route = self._look_up(program, sent, rows, True, pinned)
         else:
             # The datagram may be a server's reply from a new port.
-            reply_hop = None if pinned else self._flows.find_any_port(program.id, key)
+            reply_hop = None if pinned or packet.was_refused else self._flows.find_any_port(program.id, key)
             if reply_hop is not None:
                 if isinstance(reply_hop.to, RelayProgram):
                     return self._local.begin_reply(program, sent, reply_hop, now)
                 if is_link_local(vip):
                     return self._remote.open_flow(program, sent, reply_hop.to, now)
                 # Ask the peer's host first, so that a peer with its own address is reached through older versions too.
-                if self._receiver_queries.begin(program, packet, vip, visible, now, reply_hop.to.epoch):
+                if self._ask(program, packet, vip, visible, reply_hop.to.epoch):
                     return None
             receivers = self._local_receivers(program, sent, vip, visible)
             cache_key, is_shared = (program, destination, port, *receivers), not (pinned or names)
@@ -474,7 +472,7 @@ class UdpRouter:
             decision = Refuse(NO_LISTENER, service=instances[0].label)
         elif isinstance(decision, Refuse):  # another host may have a receiver that the table lacks
             may_ask = route.lookup.is_vip and vip != identity.vip
-            if may_ask and self._receiver_queries.begin(program, packet, vip, visible, now):
+            if may_ask and self._ask(program, packet, vip, visible):
                 return None
         return self._leave_or_refuse(program, packet, decision, now, b"", route)
 
@@ -595,32 +593,59 @@ class UdpRouter:
         flow = self._flows.create(program.id, now, DENIAL_TTL)
         return self._flows.add_hop(flow, program.id, key, Reason.POLICY)
 
-    def _on_receiver(self, query: ReceiverQuery, host: str, endpoint: PeerEndpoint, instance: int, now: float) -> None:
+    # ---- Receivers that the table lacks ----
+
+    def _ask(self, program: RelayProgram, packet: Packet, vip: bytes, visible: bytes, only_epoch: bytes = b"") -> bool:
+        """Ask other hosts for a receiver, and hold the packet meanwhile. Return False if there is no host to ask."""
+        assert program.identity is not None
+        addresses = program.identity.source_for(visible), visible
+        return self._receiver_queries.begin(program, packet, vip, addresses, only_epoch)
+
+    def _on_query_result(self, query: ReceiverQuery, result: HostAnswer) -> None:
+        if result.peer is None:
+            self._on_no_receiver(query, Reason.POLICY if result.verdict == DENIED else Reason.PORT)
+        else:
+            peer = replace(result.peer, kind=DATA, instance=result.instance, version=self._table.version())
+            self._on_receiver(query, peer)
+
+    def _is_attached(self, program: RelayProgram) -> bool:
+        return self._programs.get(program.id) is program
+
+    def _on_receiver(self, query: ReceiverQuery, peer: RemotePeer) -> None:
         """Open the conversation to the receiver that another host has reported, and send the queued packets."""
         program, key, first = query.program, query.key, query.packets[0]
-        assert program.identity is not None
-        addresses, tags = (query.source, 0, query.destination, first.port), program.identity.tags
-        peer = RemotePeer(*endpoint, DATA, instance, *addresses, tags, host=host, version=self._table.version())
+        now = time.monotonic()
         hop = self._flows.find(program.id, key, now)
         # The peer may have opened this same conversation meanwhile, as a client does after this relay restarts.
-        if hop is None or not isinstance(hop.to, RemotePeer) or hop.to.epoch != endpoint.incarnation:
-            self._recorder.found_remotely(program, first, host, instance)
+        if hop is None or not isinstance(hop.to, RemotePeer) or hop.to.epoch != peer.epoch:
+            self._recorder.found_remotely(program, first, peer.host, peer.instance)
             hop = self._remote.open_flow(program, first.four_tuple, peer, now)
-            self.affinity.pin(hop.flow, program, key, host, instance)
+            self.affinity.pin(hop.flow, program, key, peer.host, peer.instance)
             self._save(program, key, hop)
         for packet in query.packets:
             self._send(program, packet, hop, now)
+        if program.id not in self._programs:  # it has exited right after sending, as logger(1) does
+            self._flows.remove_owner(program.id)
+        elif not self._is_attached(program):
+            self._flows.drop(hop.flow)
 
-    def _on_no_receiver(self, query: ReceiverQuery, reason: Reason, now: float) -> None:
-        """Refuse the queued packets, because no other host has a receiver that policy allows."""
-        self._recorder.refused_remotely(query.program, query.packets[0], reason)
+    def _on_no_receiver(self, query: ReceiverQuery, reason: Reason) -> None:
+        """Refuse the packets for which no host has a receiver that policy allows, and route the others again."""
+        program = query.program
+        covered = 0 if query.is_partial and reason is Reason.PORT else query.covered
+        if covered:
+            self._recorder.refused_remotely(program, query.packets[0], reason)
+            self._stats.add("denied" if reason is Reason.POLICY else "refused")
+        if not self._is_attached(program):
+            return
         if reason is Reason.POLICY:
-            self._stats.add("denied")
-            self._cache_denial(query.program, query.key, now)
-        else:
-            self._stats.add("refused")
-        for packet in query.packets:
-            query.program.refuse(packet, reason)
+            self._cache_denial(program, query.key, time.monotonic())
+        for packet in query.packets[:covered]:
+            program.refuse(packet, reason)
+        for packet in query.packets[covered:]:
+            packet.was_refused = True
+            self.forward(program, packet)
+        self._receiver_queries.cover_queued(program, query.key)
 
     # ---- ICMP errors ----
 

@@ -72,6 +72,8 @@ class Packet:
     is_first: bool
     offload: Unfinished = FINISHED
     is_resumed: bool = False
+    #: Another host has just reported that it has no receiver, so what this host knows of the others may be outdated.
+    was_refused: bool = False
     #: The destination port, or 0 if the protocol has none or the header is missing. The same holds in `four_tuple`.
     port: int = field(init=False)
     four_tuple: FourTuple = field(init=False)

@@ -30,11 +30,12 @@ from appswitch.model.states import FAILING
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, Owner, free_port
+from appswitch.relay.host_queries import QUERY_NUMBER
 from appswitch.relay.journal import header_fields
+from appswitch.relay.listener_queries import TCP_QUERY_SIZE, find_listener
 from appswitch.relay.packets import FourTuple, Reason, packed
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.receiver_queries import QUERY_NUMBER, TCP_QUERY_SIZE, listens
 from appswitch.relay.resumption import BY_REMOTE, SavedFlows
 from appswitch.table.codec import service_key
 from appswitch.table.outcomes import Outcomes
@@ -284,8 +285,9 @@ class RemoteConversations:
         """Answer another host's query for a UDP receiver or a TCP listener."""
         asker = _reply_peer(received, address, datagram.TELL)
         if len(received.payload) == TCP_QUERY_SIZE:
-            has_listener = listens(self._table, received.destination, received.port)
-            self.relays.send(asker, received.payload + bytes([datagram.DATA if has_listener else datagram.NOBODY]))
+            listener = find_listener(self._table, received)
+            asker.instance = listener.instance if listener else 0
+            self.relays.send(asker, received.payload + bytes([datagram.DATA if listener else datagram.NOBODY]))
             return
         if len(received.payload) != QUERY_NUMBER.size:
             return

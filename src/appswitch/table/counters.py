@@ -78,7 +78,7 @@ DESCRIPTIONS = {
     "udp_replayed": "incoming datagrams dropped: replayed",
     "udp_misdirected": "incoming datagrams dropped: for another service",
     "udp_asked": "queries to other hosts for UDP ports that are not in the table",
-    "udp_unanswered": "datagrams lost because such a query timed out",
+    "udp_unanswered": "such queries that a host did not answer in time",
     "offloaded": "UDP conversations offloaded to the kernel",
     "datagrams_offloaded": "datagrams of finished offloaded conversations",
     "udp_incomplete": "long incoming datagrams lost: a fragment was missing",

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from contextlib import ExitStack, suppress
 
 from appswitch.model import relay_messages
+from appswitch.model.address import ANY
 from appswitch.model.relay_messages import ID_SIZE, Bound, ContainerBound, Message, RelayAnswer, WhoListens, WillBind
 from appswitch.trap.events import Events
 
@@ -27,9 +28,9 @@ class RelayClient:
         self._socket: socket.socket | None = None
         self._callbacks: dict[bytes, AnswerCallback] = {}
 
-    def ask(self, destination: bytes, port: int, on_answer: AnswerCallback) -> None:
-        """Ask whether any host has a listener at this address. `on_answer` may never be called."""
-        self._send(WhoListens(destination, port, self._expect(on_answer)))
+    def ask(self, destination: bytes, port: int, on_answer: AnswerCallback, own_address: bytes = ANY) -> None:
+        """Ask whether any host has a listener at this address (`WhoListens`). `on_answer` may never be called."""
+        self._send(WhoListens(destination, port, self._expect(on_answer), own_address))
 
     def announce(self, program: int, port: int, on_answer: AnswerCallback) -> None:
         """Announce a UDP bind() before it is made. `on_answer` is called when the relay is ready, if ever."""

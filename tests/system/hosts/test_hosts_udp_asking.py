@@ -68,7 +68,7 @@ def test_datagrams_sent_during_a_lookup_arrive_intact_and_in_order(pair: Hosts, 
         heard = server("outcome_of(lambda: [int(s.recv(10)) for _ in range(30)])")
         if heard == list(range(30)):
             whole += 1
-        else:  # what is asked for is given up after a second, which may be too early on a busy machine
+        else:  # what is asked for is given up after half a second, which may be too early on a busy machine
             assert here.counters()["udp_unanswered"] > lost, heard
 
 
@@ -158,7 +158,7 @@ def test_conversations_without_a_row_survive_their_relays(pair: Hosts, udp_on: S
         wait_until(lambda: client("outcome_of(lambda: talk(c, b'!', 1))") in ("?", "!"), lambda: "an answer")
 
 
-def test_a_host_that_does_not_answer_is_no_refusal(pair: Hosts, udp_on: Start) -> None:
+def test_a_host_that_does_not_answer_is_skipped_until_it_does(pair: Hosts, udp_on: Start) -> None:
     here, there = pair
     server = udp_on(there, "ask-silent")
     server("s = udp(0); echo(s)")
@@ -174,11 +174,11 @@ def test_a_host_that_does_not_answer_is_no_refusal(pair: Hosts, udp_on: Start) -
     assert place is not None
     there.namespace.drop(f"udp dport {place.address[1]}")
     try:
-        client("c.send(b'lost')")
-        wait_until(lambda: here.counters()["udp_unanswered"] > before, lambda: "the end of the question")
+        assert client.errno("c.send(b'lost'); c.recv(10)") == "ECONNREFUSED"
+        assert here.counters()["udp_unanswered"] > before
     finally:
         there.namespace.pass_all()
-    assert client("talk(c, b'?')") == "?"
+    wait_until(lambda: client("outcome_of(lambda: talk(c, b'?'))") == "?", lambda: "an answer")
 
 
 def test_a_reply_reaches_the_instance_that_asked_while_the_server_talks_to_another(pair, udp_on) -> None:

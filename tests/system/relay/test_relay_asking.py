@@ -19,9 +19,17 @@ from appswitch.model.identity import Identity
 from appswitch.model.policy.verdict import Access
 from appswitch.model.service import PeerEndpoint
 from appswitch.relay import packets, receiver_queries
+from appswitch.relay.host_queries import (
+    ATTEMPTS,
+    PROBE_INTERVAL,
+    RETRY_INTERVAL,
+    SILENT_TIMEOUT,
+    HostAnswer,
+    HostQueries,
+)
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import RelayProgram
-from appswitch.relay.receiver_queries import QUERY_TIMEOUT, ReceiverQueries
+from appswitch.relay.receiver_queries import ReceiverQueries
 from support.manual_clock import ManualClock
 
 SERVER, CLIENT = "10.0.0.2", "10.0.0.1"
@@ -39,10 +47,13 @@ class Cluster:
         self.stats: Counter[str] = Counter()
         self.policy = SimpleNamespace(access=Access)
         self.clock = ManualClock(Timers)
-        self.asking = ReceiverQueries(self.clock.timers, self, self, self, self.found, self.nobody)  # type: ignore[arg-type]
+        self.places = dict(PLACES)
+        self.queries = HostQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
+        self.asking = ReceiverQueries(self.queries, self, self.on_result)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:
-        assert (away.kind, away.source, away.destination) == (datagram.ASK, pack(CLIENT), pack(SERVER))
+        assert away.kind == datagram.ASK
+        assert not away.port or (away.source, away.destination) == (pack(CLIENT), pack(SERVER))
         self.sent.append((away.epoch, payload))
         return True
 
@@ -51,20 +62,30 @@ class Cluster:
         return [SimpleNamespace(host=host) for host in self.hosts * 2]
 
     def relay(self, host: str) -> PeerEndpoint | None:
-        return PLACES.get(host)
+        return self.places.get(host)
 
     def add(self, name: str, n: int = 1) -> None:
         self.stats[name] += n
 
-    def found(self, question: Any, host: str, place: PeerEndpoint, instance: int, now: float) -> None:
-        self.outcome.append((host, place, instance, len(question.packets)))
+    def on_result(self, query: Any, result: HostAnswer) -> None:
+        if (peer := result.peer) is not None:
+            self.outcome.append((peer.host, (peer.address, peer.epoch), result.instance, len(query.packets)))
+        else:
+            self.outcome.append((Reason.POLICY if result.verdict == datagram.DENIED else Reason.PORT, query.covered))
 
-    def nobody(self, question: Any, reason: Reason, now: float) -> None:
-        self.outcome.append((reason, len(question.packets)))
-
-    def ask(self, program: RelayProgram, port: int = 1000, now: float = 0.0) -> bool:
+    def ask(self, program: RelayProgram, port: int = 1000) -> bool:
         packet, _ = sent(port)
-        return self.asking.begin(program, packet, pack(SERVER), pack(SERVER), now)
+        return self.asking.begin(program, packet, pack(SERVER), (pack(CLIENT), pack(SERVER)))
+
+    def miss_a_query(self, program: RelayProgram) -> None:
+        """Let query 1 end without an answer from host d."""
+        self.ask(program)
+        self.tell("b", 1, datagram.NOBODY)
+        self.tell("c", 1, datagram.NOBODY)
+        for _ in range(ATTEMPTS):
+            assert self.outcome == []
+            self.clock.advance(RETRY_INTERVAL)
+        assert self.outcome.pop() == (Reason.PORT, 1)
 
     def tell(self, host: str, number: int, verdict: int, instance: int = 0) -> None:
         payload = struct.pack("!QB", number, verdict)
@@ -83,7 +104,7 @@ class Cluster:
             ),
             *((), payload),
         )
-        self.asking.on_answer(said, 0.0)
+        self.queries.on_answer(said)
 
 
 def sent(port: int, payload: bytes = b"payload") -> tuple[Packet, bytes]:
@@ -138,42 +159,63 @@ def test_unsolicited_or_malformed_answers_are_ignored(cluster: Cluster, program:
     cluster.tell("b", 2, datagram.DATA)
     for payload in (b"", bytes(8), bytes(10)):
         said = Datagram(datagram.TELL, 0, b"", PLACES["b"].incarnation, 1, 1, bytes(16), bytes(16), 0, 0, (), payload)
-        cluster.asking.on_answer(said, 0.0)
+        cluster.queries.on_answer(said)
     assert cluster.outcome == []
     cluster.tell("b", 1, datagram.DATA, 9)
     assert cluster.outcome == [("b", PLACES["b"], 9, 1)]
 
 
-def test_an_unanswered_lookup_leaves_no_state(cluster: Cluster, program: RelayProgram) -> None:
-    cluster.ask(program)
-    cluster.ask(program, 1001, now=0.5)
-    cluster.tell("b", 1, datagram.NOBODY)
-    assert cluster.clock.timers.next_timeout() == QUERY_TIMEOUT
-    cluster.clock.advance(QUERY_TIMEOUT)
+def test_a_query_is_repeated_to_the_hosts_that_have_not_answered(cluster: Cluster, program: RelayProgram) -> None:
+    cluster.miss_a_query(program)
+    assert Counter(epoch[:1] for epoch, _ in cluster.sent) == {b"b": 1, b"c": 1, b"d": ATTEMPTS}
     assert cluster.stats["udp_unanswered"] == 1
-    assert cluster.clock.timers.next_timeout() == 0.5
-    cluster.tell("c", 1, datagram.DATA, 7)
-    cluster.asking.cancel_all(program)
-    cluster.tell("c", 2, datagram.DATA, 7)
-    assert cluster.outcome == []
+
+
+@pytest.mark.parametrize("has_returned", [False, True])
+def test_a_silent_host_is_not_waited_for(cluster: Cluster, program: RelayProgram, has_returned: bool) -> None:
+    cluster.miss_a_query(program)
+    cluster.clock.advance(PROBE_INTERVAL)
+    assert cluster.sent[-1] == (PLACES["d"].incarnation, bytes(8))
+    if has_returned:
+        cluster.tell("d", 0, datagram.NOBODY)
+    cluster.ask(program)
+    cluster.tell("b", 2, datagram.NOBODY)
+    cluster.tell("c", 2, datagram.NOBODY)
+    cluster.clock.advance(SILENT_TIMEOUT)
+    assert cluster.outcome == ([] if has_returned else [(Reason.PORT, 1)])
+
+
+def test_probes_end_when_a_silent_host_leaves_the_table(cluster: Cluster, program: RelayProgram) -> None:
+    cluster.miss_a_query(program)
+    del cluster.places["d"]
+    cluster.clock.advance(PROBE_INTERVAL)
     assert cluster.clock.timers.next_timeout() is None
-    assert cluster.ask(program)
 
 
-def test_pending_lookups_are_bounded(cluster: Cluster, program: RelayProgram, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(receiver_queries, "_MAX_PENDING", 2)
+def test_a_refusal_covers_only_what_was_sent_before_the_query(cluster: Cluster, program: RelayProgram) -> None:
+    cluster.hosts = ["b"]
+    cluster.ask(program)
+    packet, key = sent(1000)
+    cluster.asking.queue_if_pending(program, key, packet)
+    cluster.tell("b", 1, datagram.NOBODY)
+    assert cluster.outcome == [(Reason.PORT, 1)]
+
+
+def test_waiting_packets_are_bounded(cluster: Cluster, program: RelayProgram, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(receiver_queries, "_MAX_QUEUED", 3)
     monkeypatch.setattr(receiver_queries, "_MAX_QUEUED_BYTES", 2000)
-    monkeypatch.setattr(receiver_queries, "_MAX_HOSTS", 2)
-    assert [cluster.ask(program, port) for port in (1000, 1001, 1002)] == [True, True, False]
-    assert len(cluster.sent) == 4
-    for payload in (bytes(10), bytes(10), bytes(10)):
-        assert cluster.asking.queue_if_pending(program, sent(1000)[1], sent(1000, payload)[0])
-    for payload in (bytes(1500), bytes(1500), bytes(10)):
-        assert cluster.asking.queue_if_pending(program, sent(1001)[1], sent(1001, payload)[0])
+    cluster.hosts = ["b"]
+    cluster.ask(program)
+    packet, key = sent(1000, bytes(1500))
+    for _ in range(2):
+        assert cluster.asking.queue_if_pending(program, key, packet)
+    assert cluster.ask(program, 1001)
+    assert cluster.ask(program, 1002)  # it is dropped, and not refused
+    assert len(cluster.sent) == 2
     cluster.tell("b", 1, datagram.DATA)
-    cluster.tell("b", 2, datagram.DATA)
-    assert [found[-1] for found in cluster.outcome] == [3, 3]  # type: ignore[index]
+    assert cluster.outcome == [("b", PLACES["b"], 0, 2)]
+    cluster.ask(program, 1002)
+    assert len(cluster.sent) == 3
 
 
 def test_no_lookup_is_sent_without_a_reachable_host(cluster: Cluster, program: RelayProgram) -> None:
