@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.model.capabilities import ADDED_IN_0_2, ALLOW_LISTS, HOST_PORTS, KERNEL_BIND
+from appswitch.model.capabilities import ADDED_IN_0_2, ALLOW_LISTS, HOST_PORTS, KERNEL_BIND, RESTART_CALLS
 from appswitch.model.capabilities import CURRENT as CURRENT
 
 
@@ -39,6 +39,7 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
         (options.get("link"), "--link", "apps"),
         (options.get("generator") == "ptrace", "--generator ptrace", "generators"),
         (options.get("generator") == "kernel", "this version's --generator kernel", KERNEL_BIND),
+        (options.get("restart_calls") == "always", "--restart-calls always", RESTART_CALLS),
         (options.get("egress") == "gateway", "--egress gateway", "gateways"),
     ):
         if used:

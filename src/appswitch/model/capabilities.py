@@ -11,8 +11,10 @@ FLEETS = "fleets"
 KERNEL_BIND = "kernel-bind"
 #: `--egress-allow` and `--egress-audit`, and `domain` in policies.
 ALLOW_LISTS, DOMAINS = "allow-lists", "domains"
+RESTART_CALLS = "restart-calls"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
-CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, "focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
+_ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
+CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, RESTART_CALLS)
 
 
 def of_host(announcement: object) -> frozenset[str]:

@@ -174,6 +174,11 @@ class ProgramSpec:
         "how its calls are trapped: auto, seccomp, ptrace or kernel (auto: ptrace only if seccomp is unavailable)",
         ("auto", "seccomp", "ptrace", "kernel"),
     )
+    restart_calls = OneOf(
+        "WHEN",
+        "restart trapped calls that a signal interrupts: auto (once one has failed), always or never",
+        ("auto", "always", "never"),
+    )
 
     def __init__(self, given: Mapping[Field[Any], object]) -> None:
         """Store the values as written, without validating them. A value of None means that the option was not given."""

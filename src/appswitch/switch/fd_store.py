@@ -35,9 +35,10 @@ from typing import Any, NamedTuple
 #: 5: programs have opened ports and links.
 #: 6: programs have generators other than seccomp.
 #: 7: the kernel generator has a map of listeners, and workers store their backstops (trap/kernel/backstop.py).
-FORMAT = 7
+#: 8: programs have `restart_calls`, and their filters trap ptrace(2).
+FORMAT = 8
 #: The earlier formats that this version can take over.
-EARLIER_FORMATS = (1, 2, 3, 4, 5, 6)
+EARLIER_FORMATS = (1, 2, 3, 4, 5, 6, 7)
 
 #: Names for the keys above whose spelling does not say what they mean.
 STOPPING_KEY, UPGRADING_KEY, CHILDREN_KEY = "end", "way", "staff"

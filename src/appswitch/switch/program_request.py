@@ -102,6 +102,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         egress_audit=spec.egress_audit,
         host_port=_host_ports(spec.host_port),
         generator=SECCOMP if spec.generator == ProgramSpec.generator.default else spec.generator,
+        restart_calls=spec.restart_calls,
     )
 
 

@@ -19,6 +19,7 @@ AUTO, TCP, UNIX = TRANSPORTS = ProgramSpec.transport.choices
 AUTO_TCP = "auto-tcp"
 ALLOW, GATEWAY, DENY = EGRESS = ProgramSpec.egress.choices
 SECCOMP, PTRACE, KERNEL = ProgramSpec.generator.choices[1:]
+ALWAYS, NEVER = ProgramSpec.restart_calls.choices[1:]
 
 
 def unix_is_wanted(client_transport: str, service_transport: str, auto_prefers_unix: bool) -> bool:
@@ -67,6 +68,8 @@ class ProgramOptions:
     host_port: HostPorts = ()
     egress_allow: str = ""
     egress_audit: bool = False
+    #: A program of version 0.4.0 or older is never traced, because its filter does not report its debuggers.
+    restart_calls: str = NEVER
 
     @property
     def is_confined(self) -> bool:
@@ -97,6 +100,8 @@ class ProgramOptions:
         }
         if self.generator == SECCOMP:
             del message["generator"]
+        if self.restart_calls == NEVER:
+            del message["restart_calls"]
         optional = "open", "link", "host_port", "egress_allow", "egress_audit"
         return {key: value for key, value in message.items() if value or key not in optional}
 

@@ -102,6 +102,7 @@ def _options_as_given(entry: ProgramEntry) -> Row:
         "egress": options.egress,
         "egress_allow": allow_list.entries_of(options.egress_allow) if options.egress_allow else None,
         "egress_audit": options.egress_audit,
+        "restart_calls": options.restart_calls,
         "wait_for": [f"{name}:{port}" if port else name for name, port, _ in options.wait_for],
         "wait_timeout": options.wait_timeout,
         "expose": [f"{endpoint}:{endpoint.port}" for exposure in options.expose for endpoint in exposure.places()],
