@@ -19,7 +19,7 @@
         X(report) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
-        X(connection_ports) X(engine) X(touched_log) \
+        X(connection_ports) X(engine) X(signal_tracer) X(touched_log) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \

@@ -9,6 +9,8 @@
 
 bool connect_unix_socket(const struct call *call, const union address *address, size_t size)
 {
+    if (IS(call->program, signal_tracer))
+        return false; /* Python records that the call has reached the kernel */
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     if (int_option(sock, SOL_SOCKET, SO_DOMAIN) != AF_UNIX || !is_own_socket(call->program, sock))
         return false;

@@ -108,6 +108,14 @@ class ClaimListeners(Message, op="claim_listeners"):
     number: int
 
 
+class CallInterrupted(Message, op="call_interrupted"):
+    """A signal has interrupted the system call named `call`, and the thread `tid` has not repeated it."""
+
+    number: int
+    tid: int
+    call: str
+
+
 class Tagged(Message, op="tagged"):
     """Acknowledges the `SetTags` with this `request` ID."""
 
@@ -156,6 +164,14 @@ class AttachProgram(Message, op="attach_program"):
     hooks: Sequence[Fd] = ()  # BPF objects; only with `--generator kernel`, as is `fallback`
     fallback: Fd | None = None
     tcp_tables: Sequence[Fd] = ()  # the files that such a program sees as /proc/net/tcp and tcp6
+    signal_tracer: Fd | None = None  # the socket to its signal tracer
+
+
+class AttachSignalTracer(Message, op="attach_signal_tracer"):
+    """Gives a worker the socket to an attached program's new signal tracer."""
+
+    number: int
+    link: Fd
 
 
 class OpenPorts(Message, op="open_ports"):

@@ -51,7 +51,7 @@ def _sealed_copy(program: Path) -> int:
 
 @functools.cache
 def seccomp_filter() -> bytes:
-    return profile.deny_marked_calls() + filter.build(raw_icmp=True)
+    return profile.deny_marked_calls() + filter.build(raw_icmp=True, debuggers=True)
 
 
 def copy_from(pid: int, number: int) -> int:

@@ -90,6 +90,8 @@ IOCTL_FIRST, IOCTL_LAST = 0x890B, 0x8BFF
 MSG_FASTOPEN = 0x20000000
 CLONE_NEWNET = 0x40000000
 X32_BIT = 0x40000000  # set in the call numbers of the x32 ABI
+#: PTRACE_TRACEME, PTRACE_ATTACH and PTRACE_SEIZE.
+_PTRACE_ATTACHING = (0, 16, 0x4206)
 _AF_ALG, _AF_PACKET = 38, 17
 #: The levels and names of IP_HDRINCL and IPV6_HDRINCL. The latter also works at SOL_RAW.
 _OWN_HEADERS = ((socket.IPPROTO_IP, 3), (socket.IPPROTO_IPV6, 36), (255, 36))
@@ -98,11 +100,14 @@ _AF_MAX, _SOCK_MAX, _IPPROTO_MAX = 46, 11, 263
 _INVALID_TYPE_BITS = 0xFFFFFFFF & ~(0xF | socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
 
 
-def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None, *, raw_icmp: bool = False) -> bytes:
+def build(
+    trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None, *, raw_icmp: bool = False, debuggers: bool = False
+) -> bytes:
     """Return the filter for this machine's architecture, as an array of struct sock_filter.
 
     `trap` is the verdict for a trapped call, unless `exceptions` has another one under the call's name. `raw_icmp`
-    allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header.
+    allows raw ICMP sockets, which some builds of ping need, but not that they write their own IP header. `debuggers`
+    adds `add_debugger_trap`.
     """
     verdicts = {name: (exceptions or {}).get(name, trap) for name in (*TRAPPED, "setsockopt", "getsockopt", "ioctl")}
     asm = FilterAssembler()
@@ -116,6 +121,8 @@ def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None, *, ra
     asm.load_nr()
     if MACHINE == "x86_64":
         asm.jump_at_least(X32_BIT, yes="refuse", no=0)
+    if debuggers:
+        add_debugger_trap(asm)
     for name in TRAPPED:
         if name in NUMBERS:
             asm.jump_equal(NUMBERS[name], yes=f"trap-{verdicts[name]}")
@@ -138,6 +145,21 @@ def build(trap: int = NOTIFY, exceptions: Mapping[str, int] | None = None, *, ra
     _add_sockopt(asm, "getsockopt", GET_SOCKET, verdicts["getsockopt"])
     add_guards(asm, verdicts["ioctl"])
     return asm.assemble()
+
+
+def add_debugger_trap(asm: FilterAssembler) -> None:
+    """Emit code that traps the requests of ptrace() that attach, so that a signal tracer can detach first.
+
+    The call's number must be loaded. Other calls continue after this code.
+    """
+    asm.jump_equal(NUMBERS["ptrace"], no="not-ptrace")
+    asm.load_arg(0)
+    for request in _PTRACE_ATTACHING:
+        asm.jump_equal(request, yes="ptrace-trap")
+    asm.ret(ALLOW)
+    asm.label("ptrace-trap")
+    asm.ret(NOTIFY)
+    asm.label("not-ptrace")
 
 
 def add_guards(asm: FilterAssembler, trap: int) -> None:

@@ -65,6 +65,10 @@ def signal_masks(tid: int) -> SignalMasks:
     return SignalMasks((own | shared) & ~blocked, ignored | _IGNORED_BY_DEFAULT & ~handled)
 
 
+def is_stopped_by_tracer(tid: int) -> bool:
+    return "\nState:\tt" in read_text(f"/proc/{tid}/status")
+
+
 class RunTimes(NamedTuple):
     """The nanoseconds for which a thread has run and has been queued for a processor, and how often it got one."""
 

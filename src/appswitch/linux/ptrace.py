@@ -8,6 +8,8 @@ import signal
 
 from appswitch.linux.libc import last_error
 
+TRACEME = 0
+_GETEVENTMSG = 0x4201
 CONT, DETACH, SYSCALL = 7, 17, 24
 GETSIGINFO, GETREGSET, SETREGSET, SEIZE, INTERRUPT, LISTEN = 0x4202, 0x4204, 0x4205, 0x4206, 0x4207, 0x4208
 _SETSIGINFO, _GETSIGMASK, _SETSIGMASK, _GET_SYSCALL_INFO = 0x4203, 0x420A, 0x420B, 0x420E
@@ -15,6 +17,8 @@ O_TRACESYSGOOD, O_TRACEFORK, O_TRACEVFORK, O_TRACECLONE = 0x1, 0x2, 0x4, 0x8
 O_TRACEEXEC, O_TRACESECCOMP, O_EXITKILL = 0x10, 0x80, 0x100000
 #: The status of a stop is a signal number, with one of these events in its second byte.
 EVENT_EXEC, EVENT_SECCOMP, EVENT_STOP = 4, 7, 128
+#: The events of fork(), vfork() and clone().
+NEW_THREAD_EVENTS = (1, 2, 3)
 #: The status of a stop at the entry or exit of a system call.
 SYSCALL_STOP = signal.SIGTRAP | 0x80
 #: The flag __WALL of wait(2), which includes threads.
@@ -31,6 +35,22 @@ def request(operation: int, tid: int, address: int = 0, data: int = 0) -> None:
     """Make a ptrace request. Raises OSError, which is ProcessLookupError if the thread was killed."""
     if _ptrace(operation, tid, address, data) < 0:
         raise last_error()
+
+
+def event_message(tid: int) -> int:
+    """Return the thread id that belongs to the event for which a thread has stopped."""
+    message = ctypes.c_ulong()
+    request(_GETEVENTMSG, tid, 0, ctypes.addressof(message))
+    return message.value
+
+
+def is_tracee(tid: int) -> bool:
+    """Return whether this process, which must have no children, traces the thread."""
+    try:
+        os.waitid(os.P_PID, tid, os.WEXITED | os.WNOHANG | os.WNOWAIT | WALL)
+    except ChildProcessError:
+        return False
+    return True
 
 
 def signal_mask(tid: int) -> int:

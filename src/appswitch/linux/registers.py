@@ -45,6 +45,14 @@ _words_vector, _current_vector = (
 _REGISTERS_IOVEC, _CALL_NUMBER_IOVEC = ctypes.addressof(_words_vector), ctypes.addressof(_current_vector)
 
 
+def are_native(tid: int) -> bool:
+    """Return whether a stopped thread has 64-bit registers, as all else in this module requires. Raises OSError."""
+    ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)
+    size: int = _words_vector[1]  # the kernel stores how much it has written
+    _words_vector[1] = len(_buffer)
+    return size == len(_buffer)
+
+
 def result_of(tid: int) -> int:
     """Return the result of the call that the thread is leaving: a value or a negative errno. Raises OSError."""
     ptrace.request(ptrace.GETREGSET, tid, _NT_PRSTATUS, _REGISTERS_IOVEC)

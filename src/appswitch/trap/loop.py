@@ -52,6 +52,7 @@ from appswitch.trap.kernel.programs import KernelCalls, KernelGenerator
 from appswitch.trap.options import KERNEL, PTRACE, ProgramOptions, WorkerSettings
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.queue_export import QueueExport
+from appswitch.trap.signal_tracer_link import SignalTracerLink
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.touched_log import TouchedLog
 from appswitch.trap.tracing.generator import TracingGenerator
@@ -190,6 +191,8 @@ class WorkerLoop:
                 self._stored.setdefault(number, {})[key] = fds
             case messages.AttachProgram():
                 self._attach(message)
+            case messages.AttachSignalTracer(number, link):
+                self._attach_signal_tracer(number, link)
             case messages.ReleaseListener(cookie):
                 self._kernel.release(cookie)
                 self._worker.listeners.release(cookie)
@@ -259,9 +262,19 @@ class WorkerLoop:
             self._recover(program)
         elif program.number in self._stored:  # it has inherited listeners
             self._recover_listeners(program, self._stored.pop(program.number))
+        if message.signal_tracer is not None:
+            self._attach_signal_tracer(program.number, message.signal_tracer)
         self._start_serving(program, message)
         self._watch(program)
         self._supervisor.send(messages.Attached(program.number))
+
+    def _attach_signal_tracer(self, number: int, link: int) -> None:
+        if (program := self._worker.programs.get(number)) is None:  # it has exited meanwhile
+            os.close(link)
+            return
+        if program.signal_tracer is not None:
+            program.signal_tracer.close()
+        program.signal_tracer = SignalTracerLink(self._worker, program, link)
 
     def _generator(self, options: ProgramOptions, message: messages.AttachProgram) -> Generator:
         if options.generator == PTRACE:

@@ -76,6 +76,11 @@ class ProgramOptions:
         """Whether it has an allow list that is enforced."""
         return bool(self.egress_allow) and not self.egress_audit
 
+    @property
+    def allows_signal_tracer(self) -> bool:
+        """Whether the program may get a signal tracer. The ptrace generator's tracer does the same work."""
+        return self.restart_calls != NEVER and self.generator != PTRACE
+
     def linked(self, name: str) -> str:
         """Return the name that an alias stands for in this program, or the name itself."""
         return self.link.get(name, name)

@@ -12,6 +12,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from socket import SOL_SOCKET, socket
+from typing import Protocol
 
 from appswitch.linux import namespace, namespace_processes, pidfd, procfs, procmem, program_cgroup
 from appswitch.linux.record_log import RecordLog
@@ -74,6 +75,21 @@ class Failure(Exception):
     def __init__(self, code: int) -> None:
         super().__init__(os.strerror(code))
         self.errno = code
+
+
+class SignalTracer(Protocol):
+    """The process that restarts a program's interrupted calls (`signal_tracer_link`)."""
+
+    def attach(self, tid: int) -> None:
+        """Have it trace this thread's process, if it does not yet."""
+
+    def admit_debugger(self, call: Call) -> None:
+        """Let a ptrace() call continue when the tracer has detached from its target."""
+
+    def on_native_connect(self, call: Call, cookie: int) -> None:
+        """Record that the kernel was told to execute connect() on a socket that is not TCP."""
+
+    def close(self) -> None: ...
 
 
 class TrappedProgram:
@@ -150,6 +166,7 @@ class TrappedProgram:
         self.engine: EngineNetwork | None = None  # for a container: the namespace that its engine made
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
+        self.signal_tracer: SignalTracer | None = None
 
     def join(self, other: TrappedProgram) -> None:
         """Share the state of the ports with a program of the same network namespace."""
@@ -167,6 +184,8 @@ class TrappedProgram:
             os.close(fd)
         if self._port_range >= 0:
             os.close(self._port_range)
+        if self.signal_tracer is not None:
+            self.signal_tracer.close()
         self.generator.close()
         for sock in (self.diag, *self.acceptors.values(), *self.spare_acceptors.values()):
             sock.close()

@@ -141,14 +141,25 @@ class PendingCalls:
         #: The deadlines of the previous worker's parked calls, by thread and SO_COOKIE.
         self.inherited_deadlines: dict[tuple[int, int], float] = {}
         self._deadlines: dict[WaitingCall, tuple[int, float]] = {}
+        #: The same for calls that an ignored signal has interrupted in a traced program, by thread.
+        self._kept_deadlines: dict[int, tuple[int, float]] = {}
 
     def time_out(self, waiting: WaitingCall, cookie: int, deadline: float, code: int) -> None:
         """Fail a call on this socket at its deadline. One that the previous worker parked keeps its first deadline."""
         if deadline < math.inf:
             deadline = min(deadline, self.inherited_deadlines.pop((waiting.call.tid, cookie), deadline))
+            kept_cookie, kept = self._kept_deadlines.pop(waiting.call.tid, (0, math.inf))
+            if kept_cookie == cookie:
+                deadline = min(deadline, kept)
             self._deadlines[waiting] = cookie, deadline
             waiting.at_end(lambda: self._deadlines.pop(waiting))
             waiting.until(deadline, code)
+
+    def keep_deadline(self, tid: int) -> None:
+        """Pass the deadline of a thread's interrupted call on to its repetition."""
+        waiting = self.by_thread.get(tid)
+        if waiting is not None and (entry := self._deadlines.get(waiting)) is not None and not waiting.is_pending():
+            self._kept_deadlines[tid] = entry
 
     def deadlines(self) -> list[tuple[int, int, float]]:
         """Return the thread, the socket's SO_COOKIE and the deadline of each call that `time_out` is to fail."""

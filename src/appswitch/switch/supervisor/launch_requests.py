@@ -39,7 +39,7 @@ class LaunchRequests:
 
     def __init__(self, context: SupervisorContext, programs: Programs) -> None:
         self._run_dir, self._control, self._programs = context.run_dir, context.control, programs
-        self._filter = filter.build()
+        self._filters = {debuggers: filter.build(debuggers=debuggers) for debuggers in (False, True)}
 
     def check(self, client: ControlClient, request: CheckLaunch) -> None:
         registration, command_index = self._parse(request)
@@ -71,7 +71,7 @@ class LaunchRequests:
             b"".join(diagnostics.line(diagnostics.warning(sentence)) for sentence in warnings),
             namespace_setup.netlink_requests(plan, request.ifindex),
             host_files.hosts(hosts, hostname, address),
-            self._filter,
+            self._filters[entry.options.allows_signal_tracer],
         )
 
     def _parse(self, request: CheckLaunch) -> tuple[RegisterProgram, int]:

@@ -43,21 +43,14 @@ class Tracers:
         self._check_not_nested(entry)
         try:
             with ExitStack() as on_failure, ExitStack() as always:
-                ours, theirs = (end.detach() for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
-                on_failure.callback(os.close, ours)
-                always.callback(os.close, theirs)
-                read, write = os.pipe()
-                on_failure.callback(os.close, read)
-                always.callback(os.close, write)
+                ours, theirs, read, write = open_channels(on_failure, always)
                 done = os.eventfd(0)
                 on_failure.callback(os.close, done)
                 body = partial(_trace, entry.pid, entry.identity.uid, theirs, write, done, self._log_path)
                 self._forks.spawn(NAME, body, [theirs, write, done])
                 on_failure.pop_all()
         except OSError as error:
-            raise SwitchError(
-                f"the switch cannot start a tracer ({error.strerror}): raise its limits of processes and open files"
-            ) from None
+            raise SwitchError(start_failure(error)) from None
         self._loop.watch(read, select.EPOLLIN, partial(self._on_report, entry.number, read))
         return {"listener": [ours], "tracer_done": [done]}
 
@@ -80,9 +73,9 @@ class Tracers:
             raise SwitchError("this process is already under AppSwitch: start the program from outside")
 
     def _on_report(self, number: int, read: int, _events: int) -> None:
-        report = os.read(read, 256)
+        refusal = read_report(read)
         self._loop.close_later([read])
-        self._on_started(number, None if report == _SEIZED else _refusal(report.decode() or "its tracer has died"))
+        self._on_started(number, refusal)
 
     def on_program_exit(self, entry: ProgramEntry) -> None:
         """Report an exited program if it was killed because its tracer died."""
@@ -104,8 +97,29 @@ def _refusal(reason: str) -> str:
     )
 
 
-def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
-    """Run a tracer. `link` leads to the worker, `report` is a pipe for the start's outcome, and `done` the eventfd."""
+def start_failure(error: OSError) -> str:
+    return f"the switch cannot start a tracer ({error.strerror}): raise its limits of processes and open files"
+
+
+def open_channels(on_failure: ExitStack, always: ExitStack) -> tuple[int, int, int, int]:
+    """Return our end of a link, the tracer's, and both ends of a pipe for its report. `always` closes the tracer's."""
+    ours, theirs = (end.detach() for end in socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+    on_failure.callback(os.close, ours)
+    always.callback(os.close, theirs)
+    read, write = os.pipe()
+    on_failure.callback(os.close, read)
+    always.callback(os.close, write)
+    return ours, theirs, read, write
+
+
+def read_report(pipe: int) -> str | None:
+    """Return why a tracer has not attached, or None if it has."""
+    report = os.read(pipe, 256)
+    return None if report == _SEIZED else _refusal(report.decode() or "its tracer has died")
+
+
+def prepare_process(pid: int, uid: int) -> None:
+    """Set up this process as the tracer of a user's program."""
     own_arguments.replace(f"{NAME} {pid}")
     os.chdir("/")
     with open(os.devnull, "r+b") as devnull:  # a reader of the output of `up --foreground` must get EOF
@@ -115,19 +129,29 @@ def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str)
         priority.raise_priority()
     else:  # otherwise a user could run any number of processes at a high priority
         priority.reset_priority()
+
+
+def attach_and_run(attach: Callable[[], None], run: Callable[[], None], report: int, log_path: str) -> None:
+    """Attach to the program, write the outcome to the pipe `report`, and serve the program if that has worked."""
+    try:
+        attach()
+    except OSError as error:
+        os.write(report, str(error.strerror).encode())
+        return
+    with suppress(BrokenPipeError):  # the supervisor has died
+        os.write(report, _SEIZED)
+    os.close(report)
+    try:
+        run()
+    except Exception:
+        os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), 2)
+        raise
+
+
+def _trace(pid: int, uid: int, link: int, report: int, done: int, log_path: str) -> None:
+    """Run a tracer. `link` leads to the worker, `report` is a pipe for the start's outcome, and `done` the eventfd."""
+    prepare_process(pid, uid)
     with socket.socket(fileno=link) as sock:
         tracer = process.Tracer(sock)
-        try:
-            process.seize(pid, uid)
-        except OSError as error:
-            os.write(report, str(error.strerror).encode())
-        else:
-            with suppress(BrokenPipeError):  # the supervisor has died
-                os.write(report, _SEIZED)
-            os.close(report)
-            try:
-                tracer.run()
-            except Exception:
-                os.dup2(os.open(log_path, os.O_WRONLY | os.O_APPEND | os.O_NOFOLLOW), 2)
-                raise
+        attach_and_run(partial(process.seize, pid, uid), tracer.run, report, log_path)
         os.eventfd_write(done, 1)

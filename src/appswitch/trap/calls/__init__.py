@@ -21,6 +21,14 @@ def _epoll_create(worker: Worker, program: TrappedProgram, call: Call) -> None:
     program.proceed(call)
 
 
+def _ptrace(worker: Worker, program: TrappedProgram, call: Call) -> None:
+    """Let a debugger attach. A thread can have only one tracer, so the program's signal tracer detaches first."""
+    if program.signal_tracer is None:
+        program.proceed(call)
+    else:
+        program.signal_tracer.admit_debugger(call)
+
+
 HANDLERS: dict[str, Handler] = {
     "connect": or_nested(connect.connect, nested.connect),
     "accept": or_nested(accept.accept, nested.accept),
@@ -34,4 +42,5 @@ HANDLERS: dict[str, Handler] = {
     "epoll_create": _epoll_create,
     "epoll_create1": _epoll_create,
     "ioctl": ioctl.ioctl,
+    "ptrace": _ptrace,
 }

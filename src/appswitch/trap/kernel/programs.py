@@ -70,6 +70,7 @@ class KernelCalls:
             NUMBERS["bind"]: partial(self._dispatch, self._bind, HANDLERS["bind"]),
             NUMBERS["listen"]: partial(self._dispatch, self._listen, HANDLERS["listen"]),
             NUMBERS["ioctl"]: HANDLERS["ioctl"],
+            NUMBERS["ptrace"]: HANDLERS["ptrace"],
         }
         worker.compiled_maps.updated = self._sweep
 

@@ -55,6 +55,11 @@ class Restarts:
     def __contains__(self, tid: int) -> bool:
         return tid in self._by_thread
 
+    @property
+    def has_transfers(self) -> bool:
+        """Whether a thread executes the rest of a transfer, whose total only this object knows."""
+        return any(restart.done for restart in self._by_thread.values())
+
     def on_signal(self, tid: int, number: int, *, is_event: bool) -> bool:
         """Handle a stop for a signal or for PTRACE_EVENT_STOP. Returns False if the caller has to resume the thread."""
         if (restart := self._by_thread.get(tid)) is not None:
@@ -88,6 +93,17 @@ class Restarts:
         if restart.done or result == -errno.EINTR:
             restart.call.finish(restart.done or restart.timeout.result)
         ptrace.request(ptrace.CONT, tid)
+
+    def interrupt(self, tid: int) -> bool:
+        """End a followed call, as a signal would, at the stop for its exit. Returns False at the stop for its entry."""
+        restart = self._by_thread[tid]
+        if not restart.entered:
+            ptrace.request(ptrace.INTERRUPT, tid)
+            return False
+        self.cancel(tid)
+        if restart.done:
+            restart.call.finish(restart.done + max(0, registers.result_of(tid)))
+        return True
 
     def cancel(self, tid: int) -> None:
         """Stop following a thread, because its call has ended."""

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import signal
 from collections import deque
 from collections.abc import Callable
 
@@ -16,10 +17,13 @@ class Stops:
     """Returns stops as (thread, code). A code is `ptrace event << 8 | signal`, or 0 if the thread has exited.
 
     `on_gone` is called for a thread that has exited or called exec, before it is reaped and its id can be reused.
+    With `keep_signals`, the stop for a signal is not consumed, so the thread gets its signal even if this process dies.
+    The caller must then resume that thread before it asks for the next stop.
     """
 
-    def __init__(self, on_gone: Callable[[int], None]) -> None:
+    def __init__(self, on_gone: Callable[[int], None], *, keep_signals: bool = False) -> None:
         self._on_gone = on_gone
+        self._keep_signals = keep_signals
         #: Stops of other threads that were reported during `next_of`.
         self._deferred: deque[tuple[int, int]] = deque()
 
@@ -63,6 +67,8 @@ class Stops:
                 os.waitid(os.P_PID, tid, os.WEXITED | ptrace.WALL)
                 return tid, 0
             if tid == resuming_tid and info.si_status == ptrace.SYSCALL_STOP:
+                return tid, info.si_status
+            if self._keep_signals and info.si_status < signal.NSIG:
                 return tid, info.si_status
             try:
                 stop = os.waitid(os.P_PID, tid, os.WSTOPPED | os.WNOHANG | ptrace.WALL)

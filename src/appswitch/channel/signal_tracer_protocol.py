@@ -1,0 +1,58 @@
+"""The binary protocol between a worker and a program's signal tracer (`run --restart-calls`).
+
+They share a SOCK_SEQPACKET socket pair, the *link*. Neither side blocks on it, and both continue without an answer that
+is late. Tracers outlive upgrades, so this format must not change. Unknown kinds are ignored.
+"""
+
+from __future__ import annotations
+
+import socket
+import struct
+from typing import NamedTuple
+
+_FORMAT = struct.Struct("=5q")
+
+#: From a new worker: make all threads repeat their trapped calls, which the previous worker may have received.
+RECOVER = 1
+#: From the worker: trace the process of this thread too.
+ATTACH = 2
+#: From the worker: this thread is a debugger, so detach from the thread that it knows as `value`, or from itself if
+#: that is 0. The tracer sends the packet back when it has.
+DETACH = 3
+#: From the tracer: had this thread's interrupted `call` on the descriptor `value` begun to wait? The worker sends the
+#: packet back with the answer in `value`.
+WAS_WAITING = 4
+#: From the tracer: an ignored signal makes this thread repeat its call, which must keep its deadline.
+KEEP_DEADLINE = 5
+
+
+class Packet(NamedTuple):
+    """One message. `serial` matches an answer with its request, and `call` is the number of a system call."""
+
+    kind: int
+    tid: int = 0
+    value: int = 0
+    serial: int = 0
+    call: int = 0
+
+
+def send(link: socket.socket, packet: Packet) -> bool:
+    """Send a packet. Return False if the link is full or closed."""
+    try:
+        link.send(_FORMAT.pack(*packet), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
+    except OSError:
+        return False
+    return True
+
+
+def receive(link: socket.socket) -> Packet | None:
+    """Return the next packet, or None if there is none. Raises EOFError if the other side has closed the link."""
+    try:
+        data = link.recv(_FORMAT.size, socket.MSG_DONTWAIT)
+    except BlockingIOError:
+        return None
+    except ConnectionError:
+        raise EOFError from None
+    if not data:
+        raise EOFError
+    return Packet._make(_FORMAT.unpack(data))

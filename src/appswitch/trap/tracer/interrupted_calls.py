@@ -1,0 +1,111 @@
+"""Restarts the trapped calls that a signal handler would fail with EINTR, unless they would fail natively too.
+
+A thread that a signal has taken out of such a call is stopped once more, just before its handler. A call that never
+waits natively is then restarted. For a blocking connect() or accept(), the worker says whether it had begun to wait.
+"""
+
+from __future__ import annotations
+
+import itertools
+import socket
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import NamedTuple
+
+from appswitch.channel import signal_tracer_protocol as protocol
+from appswitch.channel.signal_tracer_protocol import Packet
+from appswitch.launch import filter
+from appswitch.linux import ptrace, signal_frame
+from appswitch.linux.arch import NR, NUMBERS
+from appswitch.linux.registers import Registers
+from appswitch.linux.signal_frame import SignalFrame
+from appswitch.linux.timers import Timers
+from appswitch.trap.program import as_int
+from appswitch.trap.tracer.blocking_calls import ERESTARTNOINTR, interruption_of
+
+#: Seconds for which a handler waits for the worker's answer. A blocking call must be interruptible without a worker.
+_ANSWER_TIMEOUT = 1.0
+_TRAPPED = {NUMBERS.get(name) for name in (*filter.TRAPPED, "getsockopt", "setsockopt", "socket", "ptrace")}
+
+
+def may_be_trapped(number: int, second_argument: int) -> bool:
+    """Return whether a filter may trap this call. Other ioctls can wait natively, as those of terminals do."""
+    if number == NR.ioctl:
+        return filter.IOCTL_FIRST <= as_int(second_argument) <= filter.IOCTL_LAST
+    return number in _TRAPPED
+
+
+class _Question(NamedTuple):
+    packet: Packet
+    frame: SignalFrame
+    timer: int
+
+
+class InterruptedCalls:
+    """The interrupted calls of one program. `resume` continues a thread that has waited for the worker's answer."""
+
+    def __init__(self, link: socket.socket, timers: Timers, resume: Callable[[int], None]) -> None:
+        self._link = link
+        self._timers = timers
+        self._resume = resume
+        #: The calls of the threads that are on their way to a handler.
+        self._calls: dict[int, Registers] = {}
+        self._questions: dict[int, _Question] = {}
+        self._serials = itertools.count(1)
+
+    def __contains__(self, tid: int) -> bool:
+        return tid in self._calls
+
+    def on_signal(self, tid: int) -> None:
+        """Examine a thread that has stopped for a signal. The caller resumes it. Raises ProcessLookupError."""
+        call = Registers(tid)
+        if signal_frame.may_be_interrupted(call) and may_be_trapped(call.number, call.arguments[1]):
+            ptrace.request(ptrace.INTERRUPT, tid)
+            self._calls[tid] = call
+
+    def on_delivered(self, tid: int) -> None:
+        """Handle the stop that `on_signal` has requested, and resume the thread now or later."""
+        call = self._calls.pop(tid)
+        with suppress(OSError):
+            frame = SignalFrame(tid, call)
+            if not frame.exists:
+                protocol.send(self._link, Packet(protocol.KEEP_DEADLINE, tid))
+            elif not frame.fails_call():
+                pass  # the handler has SA_RESTART
+            elif interruption_of(tid, call) == -ERESTARTNOINTR:
+                frame.restart_call()
+            elif self._ask(tid, call, frame):
+                return
+        self._resume(tid)
+
+    def on_answer(self, answer: Packet) -> None:
+        question = self._questions.get(answer.tid)
+        if question is None or question.packet.serial != answer.serial:
+            return
+        if not answer.value:
+            with suppress(OSError):
+                question.frame.restart_call()
+        self._end_question(answer.tid)
+
+    def ask_again(self) -> None:
+        """Repeat the open questions for a new worker."""
+        for question in self._questions.values():
+            protocol.send(self._link, question.packet)
+
+    def forget(self, tid: int) -> None:
+        self._calls.pop(tid, None)
+        if (question := self._questions.pop(tid, None)) is not None:
+            self._timers.cancel(question.timer)
+
+    def _ask(self, tid: int, call: Registers, frame: SignalFrame) -> bool:
+        packet = Packet(protocol.WAS_WAITING, tid, as_int(call.arguments[0]), next(self._serials), call.number)
+        if not protocol.send(self._link, packet):
+            return False
+        timer = self._timers.call_later(_ANSWER_TIMEOUT, partial(self._end_question, tid))
+        self._questions[tid] = _Question(packet, frame, timer)
+        return True
+
+    def _end_question(self, tid: int) -> None:
+        self.forget(tid)
+        self._resume(tid)

@@ -1,0 +1,182 @@
+"""The signal tracer's loop (`run --restart-calls`). It sees a program's signals, while seccomp still traps its calls.
+
+It never blocks or withholds a signal that has an effect, so the program can do without it at any time. It detaches from
+each thread that a debugger inside the program asks for, and exits when the switch closes the link.
+"""
+
+from __future__ import annotations
+
+import os
+import select
+import signal
+import socket
+from contextlib import suppress
+
+from appswitch.channel import signal_tracer_protocol as protocol
+from appswitch.channel.signal_tracer_protocol import Packet
+from appswitch.linux import continue_timer, procfs, ptrace, registers, signalfd
+from appswitch.linux.timers import Timers
+from appswitch.trap.tracer.interrupted_calls import InterruptedCalls, may_be_trapped
+from appswitch.trap.tracer.restarts import Restarts
+from appswitch.trap.tracer.stops import Stops
+from appswitch.trap.tracer.tracees import Tracees
+
+#: The maximum number of stops that are handled before the worker's packets.
+_MAX_STOPS_PER_TURN = 64
+#: The status of the stop that PTRACE_INTERRUPT causes.
+_INTERRUPT_STOP = ptrace.EVENT_STOP << 8 | signal.SIGTRAP
+_FAULTS = (signal.SIGSEGV, signal.SIGBUS, signal.SIGILL, signal.SIGFPE, signal.SIGTRAP)
+
+
+class SignalTracer:
+    """Serves `tracees`. `link` is the socket to their worker."""
+
+    def __init__(self, link: socket.socket, tracees: Tracees) -> None:
+        self._link = link
+        self._is_linked = True
+        self._tracees = tracees
+        self._timers = Timers()
+        self._stops = Stops(self._on_gone, keep_signals=True)
+        self._restarts = Restarts(self._timers)
+        self._interrupted = InterruptedCalls(link, self._timers, self._resume)
+        #: The worker's requests to detach, each with the threads that are still attached.
+        self._detaching: dict[Packet, set[int]] = {}
+        self._children = signalfd.block_all(signal.SIGCHLD)
+        self._poll = select.poll()
+        self._poll.register(self._children, select.POLLIN)
+        self._poll.register(link, select.POLLIN)
+        with suppress(OSError):  # the user has reached RLIMIT_SIGPENDING
+            continue_timer.start(self._timers)  # a stopped tracer holds each thread that gets a signal
+
+    def run(self) -> None:
+        """Serve until the link is closed, and no thread depends on this process for the result of a transfer."""
+        while self._is_linked or self._restarts.has_transfers:
+            self._timers.run_timers(self._timers.now())
+            timeout = 0 if self._handle_stops() else self._timers.next_timeout()
+            self._confirm_detached()
+            for fd, _ in self._poll.poll(None if timeout is None else 1000 * timeout):
+                if fd == self._children:
+                    os.read(fd, 1024)
+                else:
+                    self._on_link()
+
+    # the program's threads --------------------------------------------------------------------------
+
+    def _handle_stops(self) -> bool:
+        """Handle a batch of stops. Returns True if more may be waiting."""
+        for _ in range(_MAX_STOPS_PER_TURN):
+            try:
+                if (stop := self._stops.next()) is None:
+                    return False
+            except ChildProcessError:  # no thread is traced at the moment
+                return False
+            with suppress(ProcessLookupError):
+                self._on_stop(*stop)
+        return True
+
+    def _on_stop(self, tid: int, code: int) -> None:
+        event, number = divmod(code, 256)  # the PTRACE_EVENT_* or 0, and the signal
+        self._tracees.on_stop(tid, event)
+        if code == _INTERRUPT_STOP and tid in self._interrupted:
+            self._interrupted.on_delivered(tid)
+            return
+        self._interrupted.forget(tid)
+        if code == ptrace.SYSCALL_STOP:
+            self._on_syscall(tid)
+        elif event not in (0, ptrace.EVENT_STOP):
+            self._resume(tid)
+        elif not registers.are_native(tid):  # a 32-bit process has no network
+            self._detach(tid, 0 if event else number)
+        elif self._restarts.on_signal(tid, number, is_event=bool(event)):
+            pass  # it repeats a call that an ignored signal has cut short
+        elif not event:
+            self._on_signal(tid, number)
+        elif code == _INTERRUPT_STOP or self._is_detaching(tid):
+            self._resume(tid)
+        else:
+            ptrace.request(ptrace.LISTEN, tid)  # job control: it stays stopped until SIGCONT
+
+    def _on_signal(self, tid: int, number: int) -> None:
+        if _is_fatal_fault(tid, number):
+            self._detach(tid, number)  # the kernel lets no fault kill a container's first process while it is traced
+        else:
+            self._interrupted.on_signal(tid)
+            self._resume(tid, number)
+
+    def _on_syscall(self, tid: int) -> None:
+        if tid not in self._restarts:
+            self._resume(tid)
+        elif self._is_detaching(tid) and self._restarts.interrupt(tid):
+            self._detach(tid, 0)
+        else:
+            self._restarts.on_syscall(tid)
+
+    def _resume(self, tid: int, number: int = 0) -> None:
+        """Let a stopped thread continue, with this signal."""
+        with suppress(ProcessLookupError):
+            if self._is_detaching(tid):
+                self._detach(tid, number)
+            else:
+                ptrace.request(ptrace.CONT, tid, 0, number)
+
+    def _is_detaching(self, tid: int) -> bool:
+        return any(tid in threads for threads in self._detaching.values())
+
+    def _detach(self, tid: int, number: int) -> None:
+        ptrace.request(ptrace.DETACH, tid, 0, number)
+        self._on_gone(tid)
+
+    def _on_gone(self, tid: int) -> None:
+        self._restarts.forget(tid)
+        self._interrupted.forget(tid)
+        self._tracees.threads.discard(tid)
+
+    # the worker -------------------------------------------------------------------------------------
+
+    def _on_link(self) -> None:
+        try:
+            packet = protocol.receive(self._link)
+        except EOFError:
+            self._is_linked = False
+            self._poll.unregister(self._link)
+            return
+        match packet:
+            case Packet(protocol.WAS_WAITING):
+                self._interrupted.on_answer(packet)
+            case Packet(protocol.ATTACH, tid):
+                with suppress(OSError):  # it has exited, or has a debugger
+                    self._tracees.attach_process(tid)
+            case Packet(protocol.DETACH, debugger, target):
+                threads = self._tracees.known_as(target, debugger) if target else {debugger}
+                self._detaching[packet] = {tid for tid in threads if _interrupt(tid)}
+            case Packet(protocol.RECOVER):
+                self._recover()
+
+    def _confirm_detached(self) -> None:
+        for request, threads in list(self._detaching.items()):
+            threads &= self._tracees.threads
+            if not threads:
+                del self._detaching[request]
+                protocol.send(self._link, request)
+
+    def _recover(self) -> None:
+        self._interrupted.ask_again()
+        for tid in self._tracees.threads:
+            blocked = procfs.blocked_syscall(tid)
+            if blocked is not None and may_be_trapped(blocked.call, blocked.arguments[1]):
+                _interrupt(tid)
+
+
+def _is_fatal_fault(tid: int, number: int) -> bool:
+    with suppress(OSError):
+        return number in _FAULTS and procfs.dispositions(tid).are_default(number)
+    return False
+
+
+def _interrupt(tid: int) -> bool:
+    """Make a thread stop. Return False if this process does not trace it."""
+    try:
+        ptrace.request(ptrace.INTERRUPT, tid)
+    except ProcessLookupError:
+        return False
+    return True
