@@ -6,14 +6,15 @@
     to, sender, counter             8 each: the incarnations (random ids of one run) of the receiving and the sending
                                     relay, and a sequence number for that pair
     instance                        8: the id of the service's receiving socket; 0 in replies and in ASK
-    source, destination             16 each, as in the table
+    source, destination             16 each, as in the table, except for loopback (scoped_loopback.py)
     ports                           2 each
     tags                            a length of 2 bytes, then the client's tags, in datagrams from the client
     party                           likewise, in version 2 only: its other attributes, for hosts that support policies
 
 ASK asks a host which of its programs would receive such datagrams; its payload is an 8-byte number. TELL repeats that
 payload and adds one byte: DATA (with the receiver in `instance`), NOBODY or DENIED. A DATA or ANSWER datagram that is
-too long is sent in two parts, with FIRST or REST set in the kind (parts.py).
+too long is sent in two parts, with FIRST or REST set in the kind (parts.py). NOBODY may carry the refused payload
+(relay/returned_datagrams.py).
 
 Replays are detected without clocks. A relay chooses a random incarnation at its start, publishes it in its host's rows,
 and remembers the counters that it has seen since (window.py). Its successor may take over both, but never only the

@@ -15,6 +15,7 @@ USER_NAMESPACES, TUN, VETH, VNET, PTRACE = "user-namespaces", "tun", "veth", "vn
 UDP_OFFLOAD = "udp-offload"
 ACCESS = "process-access"
 SOCKET_GUARD = "socket-guard"
+NFTABLES = "nftables"
 #: These are not kernel features, but optional C code: of the worker (trap/core.py) and of `run` (launch/launcher.py).
 CORE, LAUNCHER = "core", "launcher"
 
@@ -90,7 +91,7 @@ FEATURES = {
     ),
 }
 #: Features that can be disabled, but are not worth reporting to users.
-_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, SOCKET_GUARD})
+_UNREPORTED = frozenset({VETH, VNET, CORE, LAUNCHER, NFTABLES, SOCKET_GUARD})
 _left_out: frozenset[str] = frozenset()
 
 

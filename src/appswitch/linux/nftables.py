@@ -1,6 +1,7 @@
 """Reads and copies the nftables rules of the current network namespace, including those of iptables-nft (nft(8)).
 
 This uses netlink, because a host need not have the programs that a container has. Every function needs CAP_NET_ADMIN.
+AppSwitch's own table in a program's namespace (`set_own_rules`) is no firewall, so it is neither read nor copied.
 """
 
 from __future__ import annotations
@@ -9,14 +10,16 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import suppress
 from typing import NamedTuple
 
 from appswitch.linux import netlink
 from appswitch.linux import netlink_frames as frames
 
-_NETLINK_NETFILTER, _SUBSYSTEM, _NOTIFICATIONS = 12, 10, 1 << 6
+NETLINK_NETFILTER = 12
+_SUBSYSTEM = 10
+_NOTIFICATIONS = 1 << 6
 _BATCH_BEGIN, _BATCH_END = 16, 17
 #: The message types that create each kind of item. The next two numbers get and delete one.
 _TABLE, _CHAIN, _RULE, _SET, _ELEMENTS, _GENERATION, _OBJECT = 0, 3, 6, 9, 12, 15, 18
@@ -39,6 +42,12 @@ _COPIED = {
 _DORMANT, _DROP = 1, bytes(4)
 #: A larger rule set is not copied.
 _MAX_COPY_SIZE = 8 << 20
+_OWN_TABLE = b"appswitch-loopback\0"
+_OWN_CHAIN = b"input\0"
+_CHAIN_HOOK = 4
+_INPUT_HOOK = 1
+#: This is after a program's own firewall, and before connection tracking confirms the packet.
+_OWN_PRIORITY = 2**31 - 2
 
 
 class NftItem(NamedTuple):
@@ -55,7 +64,7 @@ class NftItem(NamedTuple):
 
 def watch() -> socket.socket:
     """Return a non-blocking socket that becomes readable when the rules change. Raises OSError."""
-    sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER)
+    sock = socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, NETLINK_NETFILTER)
     sock.bind((0, _NOTIFICATIONS))
     return sock
 
@@ -74,7 +83,7 @@ def has_rules(ignored: Iterable[bytes] = ()) -> bool:
         return False
     if any(chain.attributes.get(_CHAIN_POLICY) == _DROP for chain in _get(_CHAIN)):
         return True
-    return any(not any(text in value for text in ignored for value in rule.attributes.values()) for rule in _get(_RULE))
+    return any(not any(text in field for text in ignored for field in rule.attributes.values()) for rule in _get(_RULE))
 
 
 def read() -> list[NftItem]:
@@ -119,6 +128,43 @@ def replace_copy(items: list[NftItem], prefix: bytes) -> None:
         _commit(requests)
 
 
+def set_own_rules(sock: socket.socket, rules: Mapping[int, Iterable[Iterable[bytes]]]) -> None:
+    """Atomically replace our rules for incoming packets in the namespace of a netfilter socket. Raises OSError.
+
+    `rules` has those of each address family. A rule consists of results of `expression`.
+    """
+    chain = {_TABLE_NAME: _OWN_TABLE, _CHAIN_NAME: _OWN_CHAIN, _CHAIN_HOOK: _numbered(_INPUT_HOOK, _OWN_PRIORITY)}
+    in_chain = {_TABLE_NAME: _OWN_TABLE, _RULE_CHAIN: _OWN_CHAIN}
+    requests = []
+    for family, family_rules in rules.items():
+        requests.append(_request(_TABLE, family, {_TABLE_NAME: _OWN_TABLE}, _CREATE))
+        requests.append(_request(_CHAIN, family, chain, _CREATE))
+        requests.append(_request(_RULE + _DELETE, family, in_chain))
+        for rule in family_rules:
+            requests.append(_request(_RULE, family, in_chain | {_RULE_EXPRESSIONS: b"".join(rule)}, _APPEND))
+    _send_batch(sock, requests)
+
+
+def expression(name: str, *fields: int | bytes) -> bytes:
+    """Encode one expression of a rule. `fields` are its attributes, in the order of their numbers."""
+    return _numbered(_numbered(name.encode() + b"\0", _numbered(*fields)))
+
+
+def value(data: bytes) -> bytes:
+    """Encode a constant as a field of an expression (NFTA_DATA_VALUE)."""
+    return _numbered(data)
+
+
+def verdict(code: int) -> bytes:
+    """Encode a verdict as a field of an expression (NFTA_DATA_VERDICT)."""
+    return frames.attribute(2, _numbered(code))
+
+
+def _numbered(*fields: int | bytes) -> bytes:
+    """Encode the attributes 1, 2 and so on."""
+    return _encode(enumerate((each.to_bytes(4) if isinstance(each, int) else each for each in fields), 1))
+
+
 def _iptables_rule(rule: NftItem, prefix: bytes) -> dict[int, bytes]:
     """Return the attributes that differ in a rule's copy: names of chains, and the protocol that extensions check."""
     expressions, protocol, has_loaded_protocol = [], 0, False
@@ -147,8 +193,10 @@ def _expressions(item: NftItem) -> Iterator[tuple[bytes, dict[int, bytes]]]:
 
 def _get(kind: int, family: int = 0, selector: bytes = b"", flags: int = frames.DUMP) -> Iterator[NftItem]:
     request = bytes([family, 0, 0, 0]) + selector
-    for body in netlink.query(_SUBSYSTEM << 8 | kind + _GET, flags, request, _NETLINK_NETFILTER):
-        yield NftItem(kind, body[0], dict(_decode(body[4:])))
+    for body in netlink.query(_SUBSYSTEM << 8 | kind + _GET, flags, request, NETLINK_NETFILTER):
+        attributes = dict(_decode(body[4:]))
+        if attributes.get(_TABLE_NAME) != _OWN_TABLE:
+            yield NftItem(kind, body[0], attributes)
 
 
 def _request(kind: int, family: int, attributes: dict[int, bytes], flags: int = frames.REQUEST) -> bytes:
@@ -156,18 +204,22 @@ def _request(kind: int, family: int, attributes: dict[int, bytes], flags: int = 
 
 
 def _commit(requests: list[bytes]) -> None:
+    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_NETFILTER) as sock:
+        _send_batch(sock, requests)
+
+
+def _send_batch(sock: socket.socket, requests: list[bytes]) -> None:
     begin, end = (
         frames.pack(kind, frames.REQUEST, bytes([0, 0, 0, _SUBSYSTEM]), 0) for kind in (_BATCH_BEGIN, _BATCH_END)
     )
     if len(batch := b"".join([begin, *requests, end])) > _MAX_COPY_SIZE:
         raise OSError(errno.EMSGSIZE, f"they exceed {_MAX_COPY_SIZE >> 20} MiB")
-    with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW | socket.SOCK_NONBLOCK, _NETLINK_NETFILTER) as sock:
-        with suppress(PermissionError):  # in a user namespace
-            sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(batch) + 4096)
-        sock.send(batch)
-        with suppress(BlockingIOError):  # only failures are answered
-            for _, _, body in frames.messages(sock.recv(1 << 17)):
-                raise OSError(number := frames.error_number(body), os.strerror(number))
+    with suppress(PermissionError):  # in a user namespace
+        sock.setsockopt(socket.SOL_SOCKET, _SO_SNDBUFFORCE, len(batch) + 4096)
+    sock.send(batch, socket.MSG_DONTWAIT)
+    with suppress(BlockingIOError):  # only failures are answered
+        for _, _, body in frames.messages(sock.recv(1 << 17, socket.MSG_DONTWAIT)):
+            raise OSError(number := frames.error_number(body), os.strerror(number))
 
 
 def _only(attributes: dict[int, bytes], wanted: Iterable[int]) -> dict[int, bytes]:

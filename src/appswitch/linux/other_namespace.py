@@ -29,11 +29,14 @@ def of_socket(fd: int) -> AbstractContextManager[None]:
     return _inside(fcntl.ioctl(fd, SIOCGSKNS), "net")
 
 
-def socket_beside(fd: int, family: int) -> socket.socket:
-    """Return a new TCP socket in the network namespace of the socket `fd`. Raises OSError.
+def socket_beside(fd: int, family: int, kind: int = socket.SOCK_STREAM, protocol: int = 0) -> socket.socket:
+    """Return a new socket in the network namespace of the socket `fd`. Raises OSError.
 
-    A child process creates it, because an ordinary user must first enter the user namespace, and could not return.
+    For an ordinary user, a child process creates it. That must first enter the user namespace, and could not return.
     """
+    if _can_return():
+        with of_socket(fd):
+            return socket.socket(family, kind, protocol)
     ours, theirs = socket.socketpair()
     with ours, theirs, libc.closing_fd(fcntl.ioctl(fd, SIOCGSKNS)) as network:
         if (child := os.fork()) == 0:
@@ -43,7 +46,7 @@ def socket_beside(fd: int, family: int) -> socket.socket:
                 except PermissionError:
                     libc.call("setns", fcntl.ioctl(network, NS_GET_USERNS), 0)
                     libc.call("setns", network, 0)
-                send_with_fds(theirs, b"\0", [socket.socket(family).detach()])
+                send_with_fds(theirs, b"\0", [socket.socket(family, kind, protocol).detach()])
             finally:
                 os._exit(0)
         theirs.close()
@@ -52,6 +55,16 @@ def socket_beside(fd: int, family: int) -> socket.socket:
     if not fds:
         raise OSError(errno.EPERM, "cannot create a socket in another network namespace")
     return socket.socket(fileno=fds[0])
+
+
+def _can_return() -> bool:
+    """Return whether this thread may enter the network namespace that it is in."""
+    with libc.closing_fd(os.open("/proc/thread-self/ns/net", os.O_RDONLY)) as own:
+        try:
+            libc.call("setns", own, 0)
+        except PermissionError:
+            return False
+    return True
 
 
 @contextmanager

@@ -21,14 +21,12 @@ from functools import partial
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
-from appswitch.model.relay_messages import Bound, ContainerBound, RelayAnswer, WhoListens, WillBind
+from appswitch.model.relay_messages import Bound, ContainerBound, RelayAnswer, WhoListens
 from appswitch.model.service import UDP, Service, instance_number
-from appswitch.relay.conntrack import FlowTable
-from appswitch.relay.loopback import Loopback
-from appswitch.relay.loopback_rules import Socket
+from appswitch.relay.conntrack import EPHEMERAL_PORTS, FlowTable
 from appswitch.relay.packets import table_form
 from appswitch.relay.peer_relays import PeerRelays
-from appswitch.relay.program import RelayProgram
+from appswitch.relay.program import RelayProgram, Socket
 from appswitch.table.store import Table
 
 #: The maximum number of rows for one program.
@@ -37,8 +35,6 @@ MAX_ROWS = 256
 _SCAN_TIME_SHARE = 0.05
 #: How many workers' messages are read before the event loop serves others.
 _READS_PER_EVENT = 200
-# The default ip_local_port_range. The kernel is assumed to have chosen such a port, unless bind(2) named it.
-_EPHEMERAL = range(32768, 61000)
 
 log = logging.getLogger("appswitch.relay")
 
@@ -56,16 +52,14 @@ class BoundPorts:
         table: Table,
         run_dir: str,
         relays: PeerRelays,
-        loopback: Loopback,
         flows: FlowTable,
         on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None],
         on_ports: Callable[[RelayProgram, list[Socket], list[Socket]], None],
         on_bind: Callable[[RelayProgram, Socket], None],
         owner_for: Callable[[int], RelayProgram | None],
     ) -> None:
-        self._loop, self._table, self._relays, self._loopback, self._flows = loop, table, relays, loopback, flows
+        self._loop, self._table, self._relays, self._flows = loop, table, relays, flows
         self._on_query, self._on_ports, self._on_bind, self._owner_for = on_query, on_ports, on_bind, owner_for
-        loopback.on_stale = self._scan_now
         self._tracked: set[RelayProgram] = set()
         self._watched: set[RelayProgram] = set()  # those for which the kernel reports destroyed sockets
         #: The timer of each program's pending scan, and the earliest time for its next one.
@@ -83,15 +77,7 @@ class BoundPorts:
         if program.diag is not None and program.identity is not None:
             program.explicit_cookies |= {row.cookie for row in self._table.services(program.id, UDP)}
             self._tracked.add(program)
-            self._scan_now(program)
-
-    def _scan_now(self, program: RelayProgram, unconfirmed_ports: Collection[int] = ()) -> None:
-        """Scan the program now, and also the only other program of its virtual IP if a scan of that is pending."""
-        self._scan(program, unconfirmed_ports)
-        # While the other program was alone, its bind(2) calls did not wait for a scan, so one may be pending.
-        other = self._loopback.only_other(program)
-        if other in self._scan_timers:
-            self._scan(other)
+            self._scan(program)
 
     def detach(self, program: RelayProgram) -> None:
         """Stop tracking a program that has ended, before its sockets are closed. The supervisor deletes its rows."""
@@ -138,10 +124,6 @@ class BoundPorts:
             match relay_messages.decode(datagram):
                 case WhoListens() as question:
                     self._on_query(question, partial(self._answer, worker))
-                case WillBind() as announcement:
-                    if (program := self._tracked_for(announcement.program)) is not None:
-                        self._loopback.announce(program, announcement.port)
-                    self._answer(worker, RelayAnswer(announcement.number, True))
                 case Bound() as bound if (program := self._tracked_for(bound.program)) is not None:
                     self._note_bind(program, bound)
                 case ContainerBound() as request:
@@ -151,8 +133,6 @@ class BoundPorts:
                     self._answer(worker, RelayAnswer(request.number, True))
 
     def _note_bind(self, program: RelayProgram, bound: Bound | ContainerBound) -> None:
-        if bound.announced:
-            self._loopback.bind_finished(program, bound.announced)
         program.explicit_cookies.add(bound.cookie)
         self._schedule_scan(program)
 
@@ -174,8 +154,8 @@ class BoundPorts:
         if program in self._watched and program.diag is not None:
             self._loop.change(program.diag.socket.fileno(), 0)
 
-    def _scan(self, program: RelayProgram, unconfirmed_ports: Collection[int] = ()) -> None:
-        """Read the bound sockets and update the rows. An unreported bind(2) may have named `unconfirmed_ports`."""
+    def _scan(self, program: RelayProgram, served_ports: Collection[int] = ()) -> None:
+        """Read the bound sockets and update the rows. Those at `served_ports` count as explicitly bound."""
         diag = program.diag
         assert diag is not None
         started_at = time.monotonic()
@@ -183,7 +163,7 @@ class BoundPorts:
             diag.read_notifications()
             self._loop.cancel(self._scan_timers.pop(program, 0))  # any later close schedules a new scan
             sockets = diag.bound()
-            program.explicit_cookies.update(sock.cookie for sock in sockets if sock.port in unconfirmed_ports)
+            program.explicit_cookies.update(sock.cookie for sock in sockets if sock.port in served_ports)
             self._update_rows(program, sockets)
             if program in self._watched and program not in self._scan_timers:
                 self._loop.change(diag.socket.fileno(), select.EPOLLIN)
@@ -197,22 +177,22 @@ class BoundPorts:
         explicit = program.explicit_cookies
         explicit.intersection_update(sock.cookie for sock in sockets)
         wanted: dict[tuple[bytes, int], UdpSocket] = {}
-        explicit_sockets, served, connected = [], [], []
+        served = []
+        connected = []
         for sock in sorted(sockets):
-            if sock.cookie in explicit or sock.port not in _EPHEMERAL:
+            if sock.cookie in explicit or sock.port not in EPHEMERAL_PORTS:  # otherwise the kernel chose it
                 address = table_form(sock.address)
-                explicit_sockets.append(Socket(address, sock.port, sock.dual))
+                bound = Socket(address, sock.port, sock.dual)
                 if sock.connected:
-                    connected.append(explicit_sockets[-1])
+                    connected.append(bound)
                 elif sock.cookie not in program.dns_cookies:
-                    served.append(explicit_sockets[-1])
+                    served.append(bound)
                     wanted.setdefault((address, sock.port), sock)
         self._on_ports(program, served, connected)
-        needs_watch = self._loopback.set_bound(program, explicit_sockets)
         if len(wanted) > MAX_ROWS:
             log.warning("%s has %d UDP ports bound: only %d are announced", program.name, len(wanted), MAX_ROWS)
             wanted = dict(list(wanted.items())[:MAX_ROWS])
-        if (wanted or needs_watch) and program not in self._watched:
+        if wanted and program not in self._watched:
             # Only these programs are watched for closed sockets, because a client's sockets come and go constantly.
             assert program.diag is not None
             self._watched.add(program)

@@ -22,7 +22,7 @@ from appswitch.relay.packets import FourTuple
 #: The limits on conversations that one owner has started, and on all of them. Each takes 0.9 to 1.4 KB.
 MAX_FLOWS_PER_OWNER, MAX_FLOWS = 1024, 131072
 
-_EPHEMERAL_PORTS = 32768, 60999  # ip_local_port_range
+EPHEMERAL_PORTS = range(32768, 61000)  # the default ip_local_port_range
 _MAX_PORT_ATTEMPTS = 64
 
 #: A sender of datagrams: a program's id, or a label for another host or for the outside.
@@ -50,6 +50,7 @@ class UdpFlow:
     peer: Any = None  # the other side, if it is on another host
     parties: FlowParties | None = None  # kept so that a later policy can be applied, if this host knows both
     at_engine_address: bool = False  # it goes to an address that a container engine assigned, not to a virtual IP
+    within_vip: bool = False  # both sides have one address, so no ICMP error tells the relay of a closed port
     pin: bytes = b""  # the key under which its choice of a server is saved (`affinity.py`)
     saved_as: bytes = b""  # the key under which it is saved for the next relay process (`resumption.py`)
     checked_version: int = 0  # the service table's version when its route was last confirmed
@@ -64,6 +65,10 @@ class Hop:
     to: Any
     rewrite: FourTuple | None
     any_port: bool = False
+
+    def has_lost_receiver(self) -> bool:
+        """Return whether it leads to a program of this host within one virtual IP, whose socket is closed."""
+        return self.flow.within_vip and self.rewrite is not None and not self.to.has_socket_for(*self.rewrite)
 
 
 class FlowTable:
@@ -121,6 +126,11 @@ class FlowTable:
             return None
         hop.flow.last_seen = now
         return hop
+
+    def is_taken(self, owner: Owner, key: Key) -> bool:
+        """Return whether a conversation has this key, other than one whose receiver is known to be closed."""
+        hop = self._hops[owner].get(key)
+        return hop is not None and not hop.has_lost_receiver()
 
     def find_any_port(self, owner: Owner, key: Key) -> Hop | None:
         """Return the newest `any_port` hop that matches but for the source port: TFTP servers reply from a new one."""
@@ -215,5 +225,5 @@ def free_port(preferred: int, is_taken: Callable[[int], bool], random: Random) -
     for _ in range(_MAX_PORT_ATTEMPTS):
         if not is_taken(port):
             break
-        port = random.randint(*_EPHEMERAL_PORTS)
+        port = random.choice(EPHEMERAL_PORTS)
     return port

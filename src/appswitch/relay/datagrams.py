@@ -20,12 +20,13 @@ from typing import Any
 
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, DENIED, TELL, Datagram
+from appswitch.header.scoped_loopback import SCOPE_SIZE, is_scoped, scope_of
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model.address import is_link_local
+from appswitch.model.address import is_link_local, is_loopback, loopback_like
 from appswitch.model.containers import detours, engine_tags
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.gateway import RESOLVER
-from appswitch.model.identity import Tags, vip_behind
+from appswitch.model.identity import Identity, Tags, vip_behind
 from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
@@ -57,12 +58,13 @@ from appswitch.relay.program import RelayProgram
 from appswitch.relay.readdress import parse_icmp_error, rewrite
 from appswitch.relay.receiver_queries import ReceiverQueries, ReceiverQuery
 from appswitch.relay.recording import ConversationRecorder
-from appswitch.relay.remote_conversations import DENIAL_TTL, MAX_CANDIDATES, RemoteConversations
+from appswitch.relay.remote_conversations import DENIAL_TTL, MAX_CANDIDATES, RemoteConversations, header_addresses
 from appswitch.relay.repeats import Repeats
 from appswitch.relay.resumption import BY_ENGINE, BY_PROGRAM, BY_REMOTE, SavedFlows
 from appswitch.relay.route_cache import CachedRoute, RouteCache
 from appswitch.relay.sandbox_conversations import SandboxConversations
 from appswitch.table import gateways, records, sandboxes
+from appswitch.table.changes import SHARED_CLAIMS
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.policy import CUT
 from appswitch.table.routes import Routes
@@ -88,6 +90,7 @@ class UdpRouter:
         self._loop, self._table, self._stats, self._kept = loop, table, stats, kept
         self._programs: dict[Owner, RelayProgram] = {}
         self._by_vip: dict[bytes, list[RelayProgram]] = {}
+        self._vips_by_scope: dict[bytes, bytes] = {}
         #: By program id. A program whose datagrams are not forwarded has none.
         self.fast_paths: dict[int, FastPath] = {}
         self._round_robin: dict[tuple[bytes, int], int] = {}
@@ -96,6 +99,7 @@ class UdpRouter:
         self._watchers = ExitStack()
         self._watch(CUT, lambda: policy_changes.drop_forbidden(table, self._flows, self._routes.names))
         self._watch(CHECK, lambda: self._update_health(*self._programs.values()))
+        self._watch(SHARED_CLAIMS, lambda: self._loopback.on_claims_change())
         self._watch(sandboxes.KIND, lambda: self._sandboxes.update_all())
         for kind in (gateways.GATEWAY, gateways.FAILOVER, records.DRAINED):
             self._watch(kind, self._on_gateways_change)
@@ -121,7 +125,7 @@ class UdpRouter:
         self._host_queries = HostQueries(loop, relays, table, stats, last_query)
         self._listener_queries = ListenerQueries(self._host_queries, table)
         self._receiver_queries = ReceiverQueries(self._host_queries, table, self._on_query_result)
-        self._loopback = loopback = Loopback(loop, run_dir)
+        self._loopback = loopback = Loopback(table, self._by_vip)
         self._engine_ports = EnginePorts(
             loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
         )
@@ -130,7 +134,6 @@ class UdpRouter:
             table,
             run_dir,
             relays,
-            loopback,
             flows,
             self._listener_queries.ask,
             self._engine_ports.reconcile,
@@ -146,7 +149,6 @@ class UdpRouter:
             table,
             flows,
             self._local,
-            loopback,
             routes,
             self._route_cache,
             outcomes,
@@ -155,7 +157,18 @@ class UdpRouter:
             self._reopen_ports,
         )
         self._remote = RemoteConversations(
-            flows, relays, table, stats, outcomes, self._programs, self._programs_at, self._random, self.affinity, saved
+            flows,
+            relays,
+            table,
+            stats,
+            outcomes,
+            self._programs,
+            self._programs_at,
+            self._random,
+            self.affinity,
+            saved,
+            loopback,
+            self.forward,
         )
 
     def _watch(self, kind: str, on_change: Callable[[], None]) -> None:
@@ -174,7 +187,9 @@ class UdpRouter:
         self._bound_ports.on_retag(program)
 
     def _programs_at(self, address: bytes) -> list[RelayProgram]:
-        return self._by_vip.get(vip_behind(address), [])
+        """Return the programs that have an address, which may be a scoped loopback address of a header."""
+        vip = self._vips_by_scope.get(address[:SCOPE_SIZE], b"") if is_scoped(address) else vip_behind(address)
+        return self._by_vip.get(vip, [])
 
     def _on_flow_dropped(self, flow: UdpFlow) -> None:
         self.offload.forget(flow)
@@ -225,12 +240,13 @@ class UdpRouter:
         if program.identity is not None:
             self._programs[program.id] = program
             self._by_vip.setdefault(program.identity.vip, []).append(program)
+            self._vips_by_scope[scope_of(program.identity.vip)] = program.identity.vip
             self._route_cache.clear()
             self.fast_paths[program.id] = FastPath(
                 program, self._flows.hops(program.id), self._remote, self._repeats, self._stats, self.offload.on_packet
             )
             self._sandboxes.attach(program)
-            self._loopback.attach(program, has_rules=predecessor is not None)
+            self._loopback.attach(program)
             self._bound_ports.attach(program)
             self.multicast.update_groups(program)
             self.offload.attach(program)
@@ -270,6 +286,7 @@ class UdpRouter:
                 siblings.remove(program)
             if not siblings:
                 self._by_vip.pop(program.identity.vip, None)
+                self._vips_by_scope.pop(scope_of(program.identity.vip), None)
 
     def close(self) -> None:
         self._egress.close()
@@ -337,6 +354,8 @@ class UdpRouter:
         to, identity = hop.to, program.identity
         if isinstance(to, RemotePeer) and not self._remote.is_current(to):
             return False
+        if hop.flow.within_vip:  # an application reaches its own instances whatever their health
+            return not hop.has_lost_receiver()
         if hop.flow.parties and isinstance(server := hop.flow.parties.server, Party) and server.outside:
             if hop.flow.checked_version == (version := self._table.version()):
                 return True
@@ -365,7 +384,8 @@ class UdpRouter:
         to = hop.to
         if isinstance(to, RelayProgram):
             self._stats.add("datagrams", len(packet.payloads) or 1)
-            to.write(packet.raw if hop.rewrite is None else rewrite(packet, hop.rewrite), packet.offload)
+            new = hop.rewrite
+            to.write(packet.raw if new is None or new == packet.four_tuple else rewrite(packet, new), packet.offload)
         elif isinstance(to, Reason):  # a cached denial
             program.refuse(packet, to)
         elif isinstance(to, RemotePeer):
@@ -410,31 +430,30 @@ class UdpRouter:
         self._route_cache.refresh()
         destination, port = packets.table_form(sent.destination), sent.port
         vip, visible = vip_and_destination(identity, destination)  # `visible` is the address that the server sees
-        bound_port = None  # the server's port, if the program sends to one of its own addresses
-        is_shared = False  # whether conversations from other ports take the same route
-        if vip == identity.vip and self._loopback.is_own(program, vip):
-            siblings = self._by_vip.get(vip, ())
-            rows, bound_port = self._loopback.receivers(program, visible, sent.source_port, port, siblings)
-            route = self._look_up(program, sent, rows, True, pinned)
-        else:
-            # The datagram may be a server's reply from a new port.
-            reply_hop = None if pinned or packet.was_refused else self._flows.find_any_port(program.id, key)
-            if reply_hop is not None:
-                if isinstance(reply_hop.to, RelayProgram):
+        # The datagram may be a server's reply from a new port.
+        reply_hop = None if pinned or packet.was_refused else self._flows.find_any_port(program.id, key)
+        if reply_hop is not None and not program.keeps(sent):
+            if isinstance(reply_hop.to, RelayProgram):
+                delivered = (reply_hop.rewrite or sent)._replace(source_port=sent.source_port)
+                if reply_hop.flow.at_engine_address or reply_hop.to.has_socket_for(*delivered):
                     return self._local.begin_reply(program, sent, reply_hop, now)
-                if is_link_local(vip):
-                    return self._remote.open_flow(program, sent, reply_hop.to, now)
-                # Ask the peer's host first, so that a peer with its own address is reached through older versions too.
-                if self._ask(program, packet, vip, visible, reply_hop.to.epoch):
-                    return None
-            receivers = self._local_receivers(program, sent, vip, visible)
-            cache_key, is_shared = (program, destination, port, *receivers), not (pinned or names)
-            if is_shared and (cached := self._route_cache.get(cache_key)) is not None:
-                route = cached
-            else:
-                route = self._look_up(program, sent, *self._instances(program, sent, receivers), pinned)
-                if is_shared:
-                    self._route_cache.put(cache_key, program.caller, route)
+            elif is_link_local(vip):
+                return self._remote.open_flow(program, sent, reply_hop.to, now)
+            # Ask the peer's host first, so that a peer with its own address is reached through older versions too.
+            elif self._ask(program, packet, vip, visible, reply_hop.to.epoch):
+                return None
+        receivers = self._local_receivers(program, sent, vip, visible)
+        cache_key = program, destination, port, *receivers
+        is_shared = not (pinned or names or packet.was_refused)  # conversations from other ports take the same route
+        if is_shared and (cached := self._route_cache.get(cache_key)) is not None:
+            route = cached
+        else:
+            rows, known = self._instances(program, sent, receivers)
+            if packet.was_refused:
+                rows = [row for row in rows if not row.remote]
+            route = self._look_up(program, sent, rows, known, pinned)
+            if is_shared:
+                self._route_cache.put(cache_key, program.caller, route)
         if route.lookup.target is not None:  # an address that a container engine assigned
             return self._sandboxes.begin(program, packet, route.lookup, now)
         if route.detour:
@@ -460,20 +479,16 @@ class UdpRouter:
                     hop = self._remote.begin(program, sent, row, decision, now)
                 elif (server := self._programs.get(row.program)) is None:
                     continue
-                elif bound_port is None:
+                else:
                     hop = self._local.begin(program, sent, server, decision, now)
                     if is_shared and len(self._by_vip[vip]) == 1:
                         self._route_cache.add_precedent(route, sent, hop)
-                else:
-                    hop = self._local.begin_at_own_address(program, sent, server, bound_port, decision, now)
                 self._recorder.reached(program, decision, row)
                 self.affinity.pin(hop.flow, program, key, row.host, row.instance)
                 return hop
             decision = Refuse(NO_LISTENER, service=instances[0].label)
-        elif isinstance(decision, Refuse):  # another host may have a receiver that the table lacks
-            may_ask = route.lookup.is_vip and vip != identity.vip
-            if may_ask and self._ask(program, packet, vip, visible):
-                return None
+        elif isinstance(decision, Refuse) and route.lookup.is_vip and self._ask(program, packet, vip, visible):
+            return None  # another host may have a receiver that the table lacks
         return self._leave_or_refuse(program, packet, decision, now, b"", route)
 
     def _look_up(
@@ -520,7 +535,8 @@ class UdpRouter:
     def _resume_for_client(self, server: RelayProgram, sent: FourTuple, now: float) -> Hop | None:
         """If this is a reply to a local client from before a restart, reopen the conversation as that client."""
         client_key = sent.reversed().key()
-        for client in self._programs_at(packets.table_form(sent.destination))[:MAX_CANDIDATES]:
+        vip, _ = vip_and_destination(server.caller.identity, packets.table_form(sent.destination))
+        for client in self._programs_at(vip)[:MAX_CANDIDATES]:
             if self.affinity.is_pinned_to(client, client_key, server) and client_key not in self._flows.hops(client.id):
                 request = packets.datagram_packet(sent.reversed())
                 if request is not None:
@@ -555,7 +571,11 @@ class UdpRouter:
         assert identity is not None
         if not (candidates := self._by_vip.get(vip)):
             return []
-        source = packets.packed(visible if vip == identity.vip else identity.source_for(visible))
+        source = packets.packed(program.visible_source(sent, _source_for(identity, vip, visible)))
+        if vip == identity.vip and program.has_socket_for(
+            source, sent.source_port, program.local_address(visible), sent.port
+        ):
+            return [program]  # its own sockets come first
         return [
             other
             for other in candidates[:MAX_CANDIDATES]
@@ -575,7 +595,9 @@ class UdpRouter:
         vip, visible = vip_and_destination(identity, packets.table_form(sent.destination))
         local_rows = [other.service_row(sent.port, visible) for other in receivers]
         rows, known = self._table.lookup(vip, sent.port, UDP, client=identity, more=local_rows)
-        if vip == identity.vip:
+        if program in receivers:
+            rows = [row for row in rows if not row.remote]
+        elif vip == identity.vip:
             is_visible = self._table.sandboxes.visible
             rows = [row for row in rows if not row.remote or is_visible(identity, program.container, [row], visible)]
         # A remote row is usable only if it has the epoch and the address (`real`) of its host's relay.
@@ -597,9 +619,17 @@ class UdpRouter:
 
     def _ask(self, program: RelayProgram, packet: Packet, vip: bytes, visible: bytes, only_epoch: bytes = b"") -> bool:
         """Ask other hosts for a receiver, and hold the packet meanwhile. Return False if there is no host to ask."""
-        assert program.identity is not None
-        addresses = program.identity.source_for(visible), visible
+        identity = program.identity
+        assert identity is not None
+        if vip == identity.vip and (program.keeps_private(visible) or not self._has_admitted_claim(identity)):
+            return False
+        addresses = header_addresses(program, packet.four_tuple, _source_for(identity, vip, visible), visible)
         return self._receiver_queries.begin(program, packet, vip, addresses, only_epoch)
+
+    def _has_admitted_claim(self, identity: Identity) -> bool:
+        """Return False if the program has no name, or has lost a conflict, so that others with its IP are strangers."""
+        own = ((claim.name, claim.uid) for claim in self._table.claims(identity.vip) if not claim.host)
+        return identity.named and (identity.name, identity.uid) in own
 
     def _on_query_result(self, query: ReceiverQuery, result: HostAnswer) -> None:
         if result.peer is None:
@@ -663,3 +693,9 @@ class UdpRouter:
             self._remote.report_error(hop.to, error.reason)
         if error.reason is Reason.PORT:
             self._flows.drop(hop.flow)  # the next datagram finds another instance, if there is one
+
+
+def _source_for(identity: Identity, vip: bytes, visible: bytes) -> bytes:
+    if is_loopback(visible):
+        return loopback_like(visible)
+    return visible if vip == identity.vip else identity.source_for(visible)

@@ -29,9 +29,8 @@ from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, UdpFlow
 from appswitch.relay.kept_sockets import PREFIX, KeptSockets
 from appswitch.relay.loopback_clients import LoopbackClients
-from appswitch.relay.loopback_rules import Socket
 from appswitch.relay.packets import FourTuple, table_form
-from appswitch.relay.program import RelayProgram
+from appswitch.relay.program import RelayProgram, Socket
 from appswitch.relay.resumption import BY_ENGINE, SavedFlows
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table

@@ -11,12 +11,11 @@ from dataclasses import dataclass
 from random import Random
 
 from appswitch.dns.forward import Stats
-from appswitch.model.address import LOOPBACK4
 from appswitch.model.routing.results import Reach
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, UdpFlow, free_port
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.offload.offload import Offload
-from appswitch.relay.packets import FourTuple, packed, table_form
+from appswitch.relay.packets import FourTuple, packed
 from appswitch.relay.program import RelayProgram
 
 
@@ -34,9 +33,14 @@ class LocalConversations:
     _random: Random
 
     def begin(self, client: RelayProgram, sent: FourTuple, server: RelayProgram, route: Reach, now: float) -> Hop:
-        """Start a conversation with a server at an address that the client does not have itself."""
+        """Start a conversation with a server of this host."""
         flow = self._create_flow(client, FlowParties(client, server, sent.port), now)
         source, destination = packed(route.source), server.local_address(route.destination)
+        if route.source == route.destination or server.has_address(source):
+            source = packed(client.visible_source(sent, route.source))
+            return self._begin_within_vip(
+                flow, client, sent, server, sent._replace(source=source, destination=destination)
+            )
         other_sources = []
         if server.engine_addresses:  # a container's socket on 0.0.0.0 may reply from an address other than that one
             other_sources = [address for address in server.reply_sources(destination) if address != destination]
@@ -63,27 +67,22 @@ class LocalConversations:
             self._offload.consider(flow, client, server)
         return hop
 
-    def begin_at_own_address(
-        self, client: RelayProgram, sent: FourTuple, server: RelayProgram, bound_port: int, route: Reach, now: float
+    def _begin_within_vip(
+        self, flow: UdpFlow, client: RelayProgram, sent: FourTuple, server: RelayProgram, delivered: FourTuple
     ) -> Hop:
-        """Start a conversation with a server that shares the addressed virtual IP or loopback with the client.
-
-        `bound_port` is the port of the server's socket. The client may have sent to a stand-in for it (`loopback.py`).
-        """
-        assert server.identity is not None
-        flow = self._create_flow(client, FlowParties(client, server, sent.port), now)
-        source, destination = packed(route.source), server.local_address(route.destination)
-        if server is client or table_form(sent.source) in (LOOPBACK4, server.identity.vip):
-            source = sent.source  # the server has this address too, so keep it
+        """Add the hops for a server that has the source address of `delivered` itself."""
+        flow.within_vip = True
+        if server is client and delivered == sent:  # the reply needs no help
+            return self._add_hop(flow, client, sent, server, delivered)
+        if server.has_address(delivered.source):
+            self._loopback.divert(server, delivered.source)
+        reply = delivered.reversed()
 
         def is_taken(port: int) -> bool:
-            return self._is_in_use(server, FourTuple(destination, bound_port, source, port), client, sent)
+            return self._is_in_use(server, reply._replace(port=port), client, sent)
 
-        if server is client:
-            source_port = free_port(sent.source_port, is_taken, self._random)
-        else:
-            source_port = self._loopback.visible_port(client, sent.source_port, server, source, is_taken)
-        delivered = FourTuple(source, source_port, destination, bound_port)
+        preferred = self._flows.preferred_port(client.id, sent.key(), sent.source_port)
+        delivered = delivered._replace(source_port=free_port(preferred, is_taken, self._random))
         hop = self._add_hop(flow, client, sent, server, delivered)
         self._add_hop(flow, server, delivered.reversed(), client, sent.reversed(), any_port=True)
         return hop
@@ -93,15 +92,16 @@ class LocalConversations:
         client: RelayProgram = original.to
         flow = self._create_flow(server, original.flow.parties, now)
         flow.at_engine_address = original.flow.at_engine_address
-        visible, client_hops = original.rewrite or sent, self._flows.hops(client.id)
+        flow.within_vip = original.flow.within_vip
+        visible = original.rewrite or sent
 
         def is_taken(port: int) -> bool:
-            return visible._replace(source_port=port).reversed().key() in client_hops
+            return self._is_in_use(client, visible._replace(source_port=port).reversed(), server, sent)
 
         delivered = visible._replace(source_port=free_port(sent.source_port, is_taken, self._random))
         hop = self._add_hop(flow, server, sent, client, delivered)
         self._add_hop(flow, client, delivered.reversed(), server, sent.reversed())
-        if delivered == sent:
+        if delivered == sent and not flow.within_vip:
             self._offload.consider(flow, server, client)
         return hop
 
@@ -112,8 +112,10 @@ class LocalConversations:
         return flow
 
     def _is_in_use(self, server: RelayProgram, reply: FourTuple, client: RelayProgram, sent: FourTuple) -> bool:
-        """Return whether such a reply would belong to another conversation, or look like the server's own request."""
-        return reply.key() in self._flows.hops(server.id) or (server is client and reply == sent)
+        """Return whether such a reply would go to another socket, or look like the server's own request."""
+        return (
+            self._flows.is_taken(server.id, reply.key()) or server.keeps(reply) or (server is client and reply == sent)
+        )
 
     def _add_hop(
         self,
@@ -125,5 +127,6 @@ class LocalConversations:
         any_port: bool = False,
     ) -> Hop:
         """Add one direction of a flow. With `any_port`, the sender may also use other source ports."""
-        rewrite = None if delivered == sent else delivered
+        # The fast path leaves a hop with a `rewrite` to the slow one, which checks that its receiver still exists.
+        rewrite = None if delivered == sent and not flow.within_vip else delivered
         return self._flows.add_hop(flow, sender.id, sent.key(), receiver, rewrite, any_port)

@@ -312,9 +312,9 @@ def is_multicast_or_broadcast(address: bytes) -> bool:
 
 
 def _is_unicast(address: bytes) -> bool:
-    """Return whether it is one host's address. 127/8 counts: a program without another IPv4 one sends from it."""
+    """Return whether it is one host's address. Loopback counts, because programs of one virtual IP share it."""
     if len(address) == 16:
-        return not is_multicast_or_broadcast(address) and (any(address[:15]) or address[15] > 1)
+        return not is_multicast_or_broadcast(address) and any(address)
     return not is_multicast_or_broadcast(address) and address[0] != 0
 
 

@@ -14,17 +14,19 @@ import socket
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
-from typing import TypeVar
+from typing import NamedTuple, TypeVar
 
 from appswitch.channel import messages
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux import credentials, device, ethernet, other_namespace
 from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.udp_diag import UdpDiag
+from appswitch.linux.udp_diversion import UdpDiversion
 from appswitch.linux.vnet import FINISHED, Unfinished
-from appswitch.model.address import LOOPBACK4, OWN_LINK, is_v4
+from appswitch.model.address import LOOPBACK4, LOOPBACK6, OWN_LINK, is_loopback, is_v4
 from appswitch.model.containers.container import Attachment, grantee
 from appswitch.model.containers.engine_tags import has_rules, isolation_reason
+from appswitch.model.identity import vip_behind
 from appswitch.model.routing import granting
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import UDP, Service, instance_number
@@ -34,6 +36,14 @@ from appswitch.relay.packets import FourTuple, Packet, Reason, packed, table_for
 
 _T = TypeVar("_T")
 _UDP_HEADER_SIZE = 8
+
+
+class Socket(NamedTuple):
+    """A bound socket. `address` is in table form, and `dual` marks an IPv6 socket that takes IPv4 too."""
+
+    address: bytes
+    port: int
+    dual: bool
 
 
 class RelayProgram:
@@ -94,6 +104,7 @@ class RelayProgram:
         #: Netlink sockets in its own namespace, if available: to set routing rules, and to list its UDP sockets.
         self.rule_socket = sockets.get(message.route)
         self.diag = None if message.diag is None else UdpDiag(sockets[message.diag])
+        self.diversion = None if self.rule_socket is None else UdpDiversion(self.rule_socket)
         #: Identifies its network namespace, which only containers share.
         self.namespace: bytes | int = self.id
         if self.container is not None and message.diag is not None:
@@ -140,7 +151,7 @@ class RelayProgram:
 
     def close_sockets(self) -> None:
         diag_socket = None if self.diag is None else self.diag.socket
-        for sock in (*self.dns_sockets, self.engine_socket, diag_socket, self.rule_socket):
+        for sock in (*self.dns_sockets, self.engine_socket, diag_socket, self.rule_socket, self.diversion):
             if sock is not None:
                 sock.close()
 
@@ -171,7 +182,10 @@ class RelayProgram:
             mac = mac or self.mac_for(packet)
             fits = len(packet) <= self.mtu or 0 < offload.segment < len(packet) - offload.start - _UDP_HEADER_SIZE
             try:
-                if fits and (not offload.start or device.has_vnet_header(self.kind)):
+                if packet[0] >> 4 == 6 and LOOPBACK6 in (packet[8:24], packet[24:40]) and self.diversion is not None:
+                    for segment in batches.segment(packet, offload):
+                        self.diversion.send_on_loopback(segment)
+                elif fits and (not offload.start or device.has_vnet_header(self.kind)):
                     device.write_packet(self.fd, self.kind, packet, offload, mac)
                 else:
                     for segment in batches.segment(packet, offload):
@@ -200,17 +214,41 @@ class RelayProgram:
             return True
         if len(address) == 4:
             return address[0] == 127
-        return address[0] == 0xFE and address[1] & 0xC0 == 0x80
+        return address == LOOPBACK6 or (address[0] == 0xFE and address[1] & 0xC0 == 0x80)
+
+    def has_address(self, address: bytes) -> bool:
+        """Return whether what it sends to this packed address stays in its namespace, if a socket there takes it."""
+        return address in self.addresses or address == LOOPBACK6 or (address[0] == 127 and len(address) == 4)
+
+    def keeps(self, sent: FourTuple) -> bool:
+        """Return whether one of its own sockets would get a datagram that it sends, so that the relay would not."""
+        return self.diag is not None and self.has_address(sent.destination) and self.has_socket_for(*sent)
+
+    def visible_source(self, sent: FourTuple, routed: bytes) -> bytes:
+        """Return the source that a server sees, in table form: the `routed` one, or between own addresses its own."""
+        if self.has_address(sent.destination):
+            assert self.identity is not None
+            source = table_form(sent.source)
+            if is_loopback(source) or source == self.identity.vip:
+                return source
+        return routed
+
+    def keeps_private(self, address: bytes) -> bool:
+        """Return whether its loopback or virtual IP, given in table form, means only its own container or pod."""
+        container = self.container
+        return container is not None and container.private and (container.exclusive or is_loopback(address))
 
     def local_address(self, address: bytes) -> bytes:
         """Convert one of its addresses from table form to the packed address that its device has for it.
 
-        A program with an IPv4 virtual IP receives IPv6 at fe80::1 (`OWN_LINK`), except at its engine addresses.
+        A program with an IPv4 virtual IP receives IPv6 at fe80::1 (`OWN_LINK`), except at ::1 and its engine addresses.
         """
         assert self.identity is not None
         if is_v4(address):
             return address[12:]
-        return OWN_LINK if is_v4(self.identity.vip) and address not in self.engine_addresses else address
+        if address == LOOPBACK6 or not is_v4(self.identity.vip):
+            return address
+        return address if address in self.engine_addresses else OWN_LINK
 
     def reply_sources(self, address: bytes) -> tuple[bytes, ...]:
         """Return the source addresses from which it may reply to datagrams for the packed `address`, likeliest first.
@@ -249,7 +287,7 @@ class RelayProgram:
             return True
         if has_rules(self.identity.tags, other.identity.tags):
             return False
-        if address != self.identity.vip:  # engine addresses and a `private` loopback stay within one sandbox
+        if vip_behind(address) != self.identity.vip:  # engine addresses and a `private` loopback stay in one sandbox
             private = (ours is not None and ours.private) or (theirs is not None and theirs.private)
             return not private and packed(address) not in self.engine_addresses
         if ours is None or not ours.private:

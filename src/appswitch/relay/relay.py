@@ -45,6 +45,7 @@ from appswitch.table.store import Table
 
 DNS_PORT = 53
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
+_MAX_FINAL_READS = 1024  # of the device of a program that has ended; more than a device queues
 
 log = logging.getLogger("appswitch.relay")
 
@@ -177,6 +178,7 @@ class Relay:
                 self._forget_answers()
                 codec.send(self._control, messages.Tagged(request))
             case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):
+                self._drain(ended)
                 self._detach(ended)
                 self._resolvers.forget(program_id)
                 self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
@@ -194,6 +196,17 @@ class Relay:
         for sock in program.dns_sockets:
             self._loop.watch(sock.fileno(), select.EPOLLIN, partial(self._on_dns_socket, program, sock))
         self._datagrams.attach(program, predecessor)
+
+    def _drain(self, program: RelayProgram) -> None:
+        """Forward the datagrams that a program has sent just before it ended."""
+        if program.fd < 0 or self._programs.owner_for(program.id) is not program:
+            return
+        poll = select.poll()
+        poll.register(program.fd, select.POLLIN)
+        for _ in range(_MAX_FINAL_READS):
+            if program.fd < 0 or not poll.poll(0):
+                return
+            self._on_device(program, 0)
 
     def _detach(self, program: RelayProgram) -> None:
         was_served = self._programs.owner_for(program.id) is program

@@ -11,14 +11,16 @@ from __future__ import annotations
 
 import struct
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import islice
 from random import Random
 
 from appswitch.dns.forward import Stats
-from appswitch.header import datagram
+from appswitch.header import datagram, scoped_loopback
 from appswitch.header.datagram import Datagram
+from appswitch.header.scoped_loopback import is_within_vip
 from appswitch.model.address import is_loopback, is_v4
+from appswitch.model.containers.engine_tags import has_rules, isolation_reason
 from appswitch.model.identity import vip_behind
 from appswitch.model.policy.party import Party
 from appswitch.model.policy.verdict import remote_client
@@ -29,14 +31,16 @@ from appswitch.model.service import UDP, PeerEndpoint, Service, instance_number,
 from appswitch.model.states import FAILING
 from appswitch.relay import packets
 from appswitch.relay.affinity import Affinity
-from appswitch.relay.conntrack import FlowParties, FlowTable, Hop, Owner, free_port
-from appswitch.relay.host_queries import QUERY_NUMBER
+from appswitch.relay.conntrack import EPHEMERAL_PORTS, FlowParties, FlowTable, Hop, Owner, free_port
+from appswitch.relay.host_queries import QUERY_NUMBER, relays_for
 from appswitch.relay.journal import header_fields
 from appswitch.relay.listener_queries import TCP_QUERY_SIZE, find_listener
-from appswitch.relay.packets import FourTuple, Reason, packed
+from appswitch.relay.loopback import Loopback
+from appswitch.relay.packets import FourTuple, Packet, Reason, packed
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.resumption import BY_REMOTE, SavedFlows
+from appswitch.relay.returned_datagrams import ReturnedDatagrams, error_payload
 from appswitch.table.codec import service_key
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
@@ -63,6 +67,9 @@ class RemoteConversations:
     _random: Random
     _affinity: Affinity
     _saved: SavedFlows
+    _loopback: Loopback
+    _route_again: Callable[[RelayProgram, Packet], object]
+    _returned: ReturnedDatagrams = field(default_factory=ReturnedDatagrams)
 
     # ---- Datagrams from programs on this host ----
 
@@ -70,7 +77,8 @@ class RemoteConversations:
         """Start a conversation with the instance `row` on another host. `route` has the addresses that it is to see."""
         identity = program.identity
         assert identity is not None
-        endpoints = route.source, 0, route.destination, sent.port
+        source, destination = header_addresses(program, sent, route.source, route.destination)
+        endpoints = source, 0, destination, sent.port
         peer = RemotePeer(row.real, row.epoch, datagram.DATA, row.instance, *endpoints, identity.tags, service_key(row))
         peer.version, peer.failing = self._table.version(), row.state in FAILING
         access = self._table.policy.access()
@@ -82,13 +90,15 @@ class RemoteConversations:
     def open_flow(self, program: RelayProgram, sent: FourTuple, peer: RemotePeer, now: float) -> Hop:
         """Create a flow to `peer` with hops in both directions, and choose the source port that the peer sees."""
         flow = self._flows.create(program.id, now)
-        remote_hops = self._flows.hops(REMOTE_OWNER)
+        flow.within_vip = is_within_vip(peer.source, peer.destination)
 
         def reply_key(candidate: int) -> bytes:
             return peer.epoch + FourTuple(peer.destination, peer.port, peer.source, candidate).key()
 
         preferred = self._flows.preferred_port(program.id, sent.key(), sent.source_port)
-        visible_port = free_port(preferred, lambda candidate: reply_key(candidate) in remote_hops, self._random)
+        visible_port = free_port(
+            preferred, lambda port: self._flows.is_taken(REMOTE_OWNER, reply_key(port)), self._random
+        )
         flow.peer = peer = replace(peer, source_port=visible_port)
         if peer.host and program.identity is not None:
             peer.party = self._table.policy.access().party_for(peer.host, program.identity)
@@ -131,17 +141,17 @@ class RemoteConversations:
         key = _key_of(received)
         hop = self._flows.find(REMOTE_OWNER, key, now)
         if received.kind in _REASONS:  # the peer refused one of a program's datagrams
-            if hop is not None and hop.rewrite is not None:  # a cached denial has no program to report it to
-                hop.to.refuse_earlier(hop.rewrite.reversed(), _REASONS[received.kind])
-                self._flows.drop(hop.flow)
+            self._on_error(received, key, hop, now)
             return
-        if hop is not None and _has_failed_over(received, hop):
+        if hop is not None and (_has_failed_over(received, hop) or (hop.flow.within_vip and hop.has_lost_receiver())):
             self._flows.drop(hop.flow)
             hop = None
         if hop is None:
             hop = self._accept_new_port(received, address, key, now)
             if hop is None and received.kind == datagram.DATA:
                 hop = self._accept_client(received, address, key, now)
+            elif hop is None and self._may_be_bound_again(received):
+                self._send_back(received, address)
             if hop is None:
                 return
         elif isinstance(hop.flow.peer, RemotePeer):
@@ -156,6 +166,30 @@ class RemoteConversations:
         self._stats.add("datagrams")
         hop.to.write(packet, packets.deferred_checksum(packet))
 
+    def _on_error(self, error: Datagram, key: bytes, hop: Hop | None, now: float) -> None:
+        """End the conversation of a refused datagram. Route that again if it came back, or else tell its sender."""
+        returned = self._returned.recover(error, key, hop, now)
+        if hop is not None and hop.rewrite is not None:  # a cached denial has no program to report it to
+            self._flows.drop(hop.flow)
+            if returned is None:
+                hop.to.refuse_earlier(hop.rewrite.reversed(), _REASONS[error.kind])
+        if returned is not None:
+            program, packet = returned
+            if self._programs.get(program.id) is program:
+                self._route_again(program, packet)
+
+    def _may_be_bound_again(self, reply: Datagram) -> bool:
+        """Return whether another socket may have the port for which a reply without a conversation is meant."""
+        if self._flows.previous_ports:  # its conversation may be about to be reopened
+            return False
+        if is_within_vip(reply.source, reply.destination):
+            return True
+        return reply.port not in EPHEMERAL_PORTS and self._table.names_of(vip_behind(reply.source)) is not None
+
+    def _send_back(self, received: Datagram, address: tuple[str, int]) -> None:
+        sender = _reply_peer(received, address, datagram.NOBODY)
+        self.relays.send(sender, b"" if _is_from_outside(received) else error_payload(received), received.traffic_class)
+
     def _accept_client(self, received: Datagram, address: tuple[str, int], key: bytes, now: float) -> Hop | None:
         """Start a remote client's conversation. Return None without a receiver; if denied, a hop without `rewrite`."""
         client = _reply_peer(received, address, datagram.ANSWER)
@@ -165,7 +199,7 @@ class RemoteConversations:
             flow.peer = client
             return self._flows.add_hop(flow, REMOTE_OWNER, key, None)
         if isinstance(program, Reason):
-            self.relays.send(client, b"", kind=datagram.NOBODY)
+            self._send_back(received, address)
             return None
         return self._open_for_client(received, client, program, key, now)
 
@@ -179,15 +213,27 @@ class RemoteConversations:
         self, received: Datagram, client: RemotePeer, program: RelayProgram, key: bytes, now: float
     ) -> Hop:
         """Create the flow of a remote client that may send to `program`, and choose the port that the program sees."""
-        source, local_address = packed(received.source), program.local_address(received.destination)
-        program_hops, reply_sources = self._flows.hops(program.id), program.reply_sources(local_address)
+        visible = _as_seen_by(program, received)
+        assert visible is not None
+        source = packed(visible.source)
+        local_address = program.local_address(visible.destination)
+        program_hops = self._flows.hops(program.id)
+        within_vip = _is_from_own_vip(received)
+        reply_sources = (local_address,) if within_vip else program.reply_sources(local_address)
+        if within_vip and program.has_address(source):  # the client's claim to the virtual IP may still be on its way
+            self._loopback.divert(program, source)
 
         def reply_keys(candidate: int) -> list[bytes]:
             return [FourTuple(each, received.port, source, candidate).key() for each in reply_sources]
 
         def is_in_use(reply_key: bytes) -> bool:
+            if within_vip and program.keeps(FourTuple.of_key(reply_key)):
+                return True
             hop = program_hops.get(reply_key)
-            if hop is None or (isinstance(hop.to, RemotePeer) and _is_earlier_epoch(hop.to, client)):
+            if hop is None or hop.has_lost_receiver():
+                return False
+            peer = hop.to if isinstance(hop.to, RemotePeer) else None
+            if peer and (_is_earlier_epoch(peer, client) or (within_vip and not self.is_current(peer))):
                 return False
             # After a restart, a reply sent before the client's next datagram was mistaken for a new conversation.
             return isinstance(hop.to, RelayProgram) or not self._affinity.replied_before(program, reply_key)
@@ -199,7 +245,11 @@ class RemoteConversations:
         if client.provisional and main_key in program_hops:
             self._affinity.release(program_hops[main_key].flow)
         flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
-        flow.peer, flow.parties = client, FlowParties(_sender(received), program, received.port)
+        flow.peer, flow.parties = client, FlowParties(_sender(visible, program), program, received.port)
+        flow.within_vip = within_vip
+        if within_vip and not client.provisional:  # so that the client's port is free again once its host has failed
+            relays, _ = relays_for(self._table, program.caller.identity.vip)
+            client.host = next((host for host, relay in relays.items() if relay == (client.address, client.epoch)), "")
         delivered = FourTuple(source, visible_port, local_address, received.port)
         hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, delivered)
         for reply_key in reply_keys(visible_port):
@@ -220,26 +270,35 @@ class RemoteConversations:
         peer = replace(original, address=address, port=received.source_port, row=b"", host=host, version=0)
         if received.kind == datagram.DATA:  # the sender may be another instance with the same address
             peer.instance = 0
-        program_hops = self._flows.hops(program.id)
 
-        def reply_key(candidate: int) -> bytes:
-            return rewrite._replace(source_port=candidate).reversed().key()
+        def reply(port: int) -> FourTuple:
+            return rewrite._replace(source_port=port).reversed()
 
-        visible_port = free_port(received.source_port, lambda port: reply_key(port) in program_hops, self._random)
+        def is_taken(port: int) -> bool:
+            return self._flows.is_taken(program.id, reply(port).key()) or program.keeps(reply(port))
+
+        visible_port = free_port(received.source_port, is_taken, self._random)
         flow = self._flows.create(REMOTE_OWNER + received.sender.hex(), now, limit=_MAX_FLOWS_PER_HOST)
         flow.peer, flow.parties = peer, reply_hop.flow.parties
+        flow.within_vip = reply_hop.flow.within_vip
         hop = self._flows.add_hop(flow, REMOTE_OWNER, key, program, rewrite._replace(source_port=visible_port))
-        self._flows.add_hop(flow, program.id, reply_key(visible_port), peer)
+        self._flows.add_hop(flow, program.id, reply(visible_port).key(), peer)
         return hop
 
     def _find_reply_hop(self, received: Datagram) -> Hop | None:
         """Return the hop of the sender's replies from its original port, if policy lets it use another port too."""
         reply_hop = self._flows.find_any_port(REMOTE_OWNER, _key_of(received))
+        if reply_hop is None or reply_hop.rewrite is None:
+            return None
+        program: RelayProgram = reply_hop.to
+        if not program.has_socket_for(*reply_hop.rewrite._replace(source_port=received.source_port)):
+            return None
         # A reply carries no tags. Policy was checked when the program started the conversation.
-        if reply_hop is None or received.kind == datagram.ANSWER:
+        if received.kind == datagram.ANSWER:
             return reply_hop
+        sender = _sender(_as_seen_by(program, received) or received, program)
         access = self._table.policy.access()
-        verdict = access.verdict(access.party(reply_hop.to.identity), _sender(received), reply_hop.flow.peer.port, UDP)
+        verdict = access.verdict(access.party(reply_hop.to.identity), sender, reply_hop.flow.peer.port, UDP)
         return reply_hop if verdict.allowed else None
 
     def _find_server(self, received: Datagram) -> RelayProgram | Reason:
@@ -259,27 +318,32 @@ class RemoteConversations:
 
     def _check_receiver(self, program: RelayProgram, received: Datagram) -> tuple[Reason, str] | None:
         """Return None if the program may receive it, or else the reason (HOST: misaddressed) and the denying rule."""
-        if program.identity is None:
+        if program.identity is None or (visible := _as_seen_by(program, received)) is None:
             return Reason.HOST, ""
-        row = program.service_row(received.port, received.destination)
-        if any(map(is_loopback, (received.source, received.destination))):
-            return Reason.HOST, ""  # loopback addresses never leave their host
-        if is_v4(received.source) != is_v4(received.destination):
+        source = visible.source
+        destination = visible.destination
+        if is_v4(source) != is_v4(destination):
             return Reason.HOST, ""
-        if not may_deliver(row, received.source, received.destination, received.port, received.party):
+        row = program.service_row(received.port, destination)
+        if _is_from_own_vip(received):
+            if not _shares_addresses(program, visible):
+                return Reason.PORT, ""
+        elif not may_deliver(row, source, destination, received.port, received.party):
             return Reason.HOST, ""
-        local_address = program.local_address(received.destination)
-        if not program.has_socket_for(packed(received.source), received.source_port, local_address, received.port):
+        local_address = program.local_address(destination)
+        if not program.has_socket_for(packed(source), received.source_port, local_address, received.port):
             return Reason.PORT, ""
         access = self._table.policy.access()
-        verdict = access.verdict(_sender(received), access.party(program.identity), received.port, UDP)
-        self._outcomes.audit(verdict, _sender(received), 0, row.label, (received.destination, received.port))
+        sender = _sender(visible, program)
+        verdict = access.verdict(sender, access.party(program.identity), received.port, UDP)
+        self._outcomes.audit(verdict, sender, 0, row.label, (destination, received.port))
         return None if verdict.allowed else (Reason.POLICY, verdict.rule)
 
     def _record_denial(self, program: RelayProgram, received: Datagram, rule: str) -> None:
         assert program.identity is not None
-        client = self._outcomes.named(_sender(received), received.source)
-        self._outcomes.denied(client, program.identity.label, (received.destination, received.port), rule)
+        visible = _as_seen_by(program, received) or received
+        client = self._outcomes.named(_sender(visible, program), visible.source)
+        self._outcomes.denied(client, program.identity.label, (visible.destination, received.port), rule)
 
     def _answer_query(self, received: Datagram, address: tuple[str, int]) -> None:
         """Answer another host's query for a UDP receiver or a TCP listener."""
@@ -298,9 +362,11 @@ class RemoteConversations:
                     receivers.append(program.service_row(received.port, received.destination))
                 case (Reason.POLICY, rule):
                     denials.append((program, rule))
-        # The lookup removes programs that lost a conflict over the address (`table.claims`).
-        rows, _ = self._table.lookup(vip_behind(received.destination), received.port, UDP, more=receivers)
-        receivers = balance.usable([row for row in rows if not row.remote and not row.cookie])
+        if receivers:  # the lookup removes programs that lost a conflict over the address (`table.claims`)
+            rows, _ = self._table.lookup(receivers[0].vip, received.port, UDP, more=receivers)
+            receivers = [row for row in rows if not row.remote and not row.cookie]
+            # A drained application still reaches itself.
+            receivers = balance.usable(receivers) or (receivers if _is_from_own_vip(received) else [])
         verdict = datagram.NOBODY
         if (reply_hop := self._find_reply_hop(received)) is not None:
             verdict, asker.instance = datagram.DATA, instance_number(reply_hop.to.id)
@@ -312,14 +378,51 @@ class RemoteConversations:
         self.relays.send(asker, received.payload + bytes([verdict]))
 
 
+def header_addresses(program: RelayProgram, sent: FourTuple, source: bytes, destination: bytes) -> tuple[bytes, bytes]:
+    """Return the addresses for the headers of a program's conversation, given those that its route has."""
+    assert program.identity is not None
+    vip = program.identity.vip
+    return scoped_loopback.encode(program.visible_source(sent, source), vip), scoped_loopback.encode(destination, vip)
+
+
 def _reply_peer(received: Datagram, address: tuple[str, int], kind: int) -> RemotePeer:
     """Return the peer by which datagrams of `kind` go back to the sender."""
     endpoints = received.destination, received.port, received.source, received.source_port
     return RemotePeer(address, received.sender, kind, 0, *endpoints, ())
 
 
-def _sender(received: Datagram) -> Party:
-    return remote_client(received.party, received.source, received.tags, received.destination)
+def _as_seen_by(program: RelayProgram, received: Datagram) -> Datagram | None:
+    """Return a datagram with plain loopback addresses, or None if it has some that are not this program's."""
+    assert program.identity is not None
+    source = scoped_loopback.decode(received.source, program.identity.vip)
+    destination = scoped_loopback.decode(received.destination, program.identity.vip)
+    if (source, destination) == (received.source, received.destination):
+        return received
+    if source is None or destination is None or _is_from_outside(received):
+        return None
+    return received._replace(source=source, destination=destination)
+
+
+def _shares_addresses(program: RelayProgram, visible: Datagram) -> bool:
+    """Return whether both addresses of a datagram are ones that the program shares with the sender."""
+    identity = program.identity
+    assert identity is not None
+    for address in (visible.source, visible.destination):
+        if program.keeps_private(address) if is_loopback(address) else vip_behind(address) != identity.vip:
+            return False
+    # For a port in the table, the sender's host has checked the networks of containers.
+    if visible.kind == datagram.ASK and isolation_reason(visible.tags, identity.tags) is not None:
+        return False
+    return identity.named and not has_rules(visible.tags, identity.tags)
+
+
+def _sender(visible: Datagram, receiver: RelayProgram) -> Party:
+    assert receiver.identity is not None
+    return remote_client(visible.party, visible.source, visible.tags, receiver.identity.vip)
+
+
+def _is_from_own_vip(received: Datagram) -> bool:
+    return is_within_vip(received.source, received.destination) and not _is_from_outside(received)
 
 
 def _is_from_outside(received: Datagram) -> bool:

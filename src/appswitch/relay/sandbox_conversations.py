@@ -18,7 +18,6 @@ from appswitch.relay import packets
 from appswitch.relay.conntrack import FlowParties, FlowTable, Hop
 from appswitch.relay.container_users import ContainerUsers
 from appswitch.relay.local import LocalConversations
-from appswitch.relay.loopback import Loopback
 from appswitch.relay.packets import Packet
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.recording import ConversationRecorder
@@ -39,7 +38,6 @@ class SandboxConversations:
     _table: Table
     _flows: FlowTable
     _local: LocalConversations
-    _loopback: Loopback
     _routes: Routes
     _route_cache: RouteCache
     _outcomes: Outcomes
@@ -101,18 +99,14 @@ class SandboxConversations:
         # The sender's address on a network that it shares with the target on this host, if there is one.
         source = None if target.host else sandbox.direct_source(identity, lookup.caller_sandbox, target, address)
         members = [] if source is None else self._members.get(target.id, [])[:MAX_CANDIDATES]
-        bound_port = None  # the receiver's port, if it is in the sender's own sandbox
         receivers: dict[int, tuple[RelayProgram, bytes]] = {}  # by id: a program, and the address of its socket
-        if program in members and self._loopback.is_own(program, identity.vip):
-            rows, bound_port = self._loopback.receivers(program, address, sent.source_port, sent.port, members)
-            receivers = {member.id: (member, sent.destination) for member in members}
-            cached = CachedRoute(lookup._replace(rows=rows), [])
-        else:
-            for member in members:
-                assert source is not None
-                if local_address := member.receiving_address(*sent._replace(source=packets.packed(source))):
-                    receivers[member.id] = member, local_address
-            cached = self._with_receivers(program, lookup, [member for member, _ in receivers.values()])
+        for member in members:
+            assert source is not None
+            if local_address := member.receiving_address(*sent._replace(source=packets.packed(source))):
+                receivers[member.id] = member, local_address
+        if program.id in receivers:  # its own sockets come first
+            receivers = {program.id: receivers[program.id]}
+        cached = self._with_receivers(program, lookup, [member for member, _ in receivers.values()])
         decision = cached.decision or self._route_cache.decide(program.caller, cached)
         self._outcomes.audit_decision(decision, program.id, (address, sent.port))
         hop: Hop | None
@@ -121,10 +115,7 @@ class SandboxConversations:
             server, local_address = receivers[row.program]
             destination = packets.table_form(local_address)
             route = decision if destination == decision.destination else replace(decision, destination=destination)
-            if bound_port is None:
-                hop = self._local.begin(program, sent, server, route, now)
-            else:
-                hop = self._local.begin_at_own_address(program, sent, server, bound_port, route, now)
+            hop = self._local.begin(program, sent, server, route, now)
             self._recorder.reached(program, decision, row)
             hop.flow.at_engine_address = True
             if len(members) == 1:

@@ -16,6 +16,8 @@ from contextlib import suppress
 SERVICES = "services"
 #: The policy has changed, or one of its inputs, such as the name of a user.
 ACCESS = "access"
+#: Another host has claimed a virtual IP that this one has too.
+SHARED_CLAIMS = "shared-claims"
 
 
 class Watcher:

@@ -13,12 +13,14 @@ The databases are:
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.service import Service
 from appswitch.model.virtual_ip import settle
+from appswitch.table.changes import SHARED_CLAIMS, wake
 from appswitch.table.codec import OWN_HOST_ID, host_id, pack, unpack
 from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 
@@ -122,6 +124,10 @@ class Claims:
                     self._write(host, vip, claims, txn)
                 if latest > before:
                     txn.put(_STAMP, pack(latest), db=self._meta)
+                is_shared = any(claims and txn.get(vip, db=self._own) is not None for vip, claims in batch)
+            if is_shared:
+                with suppress(OSError):  # out of descriptors
+                    wake(self._storage.path, SHARED_CLAIMS)
 
     def set_own_name(self, name: str) -> None:
         """Set this host's member name ("" outside a cluster), which breaks ties, and settle its claims again."""

@@ -41,7 +41,7 @@ def test_only_destination_unreachable_is_parsed_as_an_icmp_error() -> None:
 
 def test_a_program_sends_from_its_own_and_from_local_addresses_alone() -> None:
     program = SimpleNamespace(addresses={bytes([10, 0, 0, 1])})
-    allowed = ["10.0.0.1", "127.0.0.9", "fe80::1"]
+    allowed = ["10.0.0.1", "127.0.0.9", "fe80::1", "::1"]
     for text in [*allowed, "10.0.0.2", "254.128.0.1", "7f00::1", "fd80::1", "fec0::1"]:
         assert RelayProgram.may_send_from(program, ipaddress.ip_address(text).packed) == (text in allowed), text
 

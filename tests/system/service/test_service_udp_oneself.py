@@ -2,16 +2,14 @@
 
 import os
 import signal
-import socket
 import subprocess
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
 from appswitch.linux import features
-from appswitch.linux.pidfd import copy_descriptor
-from appswitch.relay.loopback_rules import ALIAS_PORTS
 from support import modes
+from support.needs import need
 from support.program import wait_until
 from support.switch import Switch
 from system.service.acting import Actor, source
@@ -35,17 +33,11 @@ def udp_actor(actor: Start) -> Start:
     return lambda name=None, **keywords: equip(actor(name, **keywords))
 
 
-def rules(actor: Actor) -> list[str]:
-    """What has been set in its namespace."""
-    inside = ["nsenter", "-t", str(actor.pid), "-n", "-U", "--preserve-credentials", "ip"]
-    if os.geteuid() == 0:
-        inside.remove("-U")
-        inside.remove("--preserve-credentials")
-    lines: list[str] = []
-    for family in ("-4", "-6"):
-        done = subprocess.run([*inside, family, "rule"], capture_output=True, text=True, check=True)
-        lines += done.stdout.splitlines()
-    return [line for line in lines if line.startswith(("50:", "100:"))]
+def rules(actor: Actor) -> str:
+    """Return the nftables rules of its namespace."""
+    as_user = [] if os.geteuid() == 0 else ["-U", "--preserve-credentials"]
+    command = ["nsenter", "-t", str(actor.pid), "-n", *as_user, need("nft"), "list", "ruleset"]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
 @pytest.mark.parametrize("ip", ["10.41.1.1", "2001:db8:41::1"], ids=["v4", "v6"])
@@ -56,7 +48,7 @@ def test_loopback_and_the_virtual_ip_reach_the_others(udp_actor: Start, ip: str)
     for host, port in reached if ":" in ip else [*reached, (ip, 4100)]:
         assert client(f"ask('{host}', {port})") == "?!"
         assert server(f"ask('{host}', {port})") == "?!"
-    for host, port in (("127.0.0.1", 4102), (ip, 4101), ("::1", 4106)):  # ::1 leads nowhere else
+    for host, port in (("127.0.0.1", 4102), (ip, 4101), ("::1", 4100), ("127.0.0.2", 4101)):
         assert client(f"ask('{host}', {port})") == "ECONNREFUSED"
     # Not connected, and bound beforehand: what answers is what was asked.
     for own in ("", "'127.0.0.1'"):
@@ -80,11 +72,11 @@ def test_clients_are_shown_as_over_loopback(udp_actor: Start) -> None:
     assert one("[data.decode(), *peer]") == ["hello", "127.0.0.1", 4201]
     one("s.sendto(b'answer', peer)")
     assert two("c.recv(100).decode()") == "answer"
-    # One that the kernel chose may be anybody's here: it is shown with another, which leads back to it, for all.
+    # A port that the kernel chose is shown as it is, too.
     two("u = udp(); u.sendto(b'?', ('10.41.2.1', 4200))")
     assert one("data, peer = s.recvfrom(100)") is None
     assert one("peer[0]") == "10.41.2.1"
-    assert one("peer[1]") in ALIAS_PORTS
+    assert one("peer[1]") == two("u.getsockname()[1]")
     one("s.sendto(b'from here', peer); t = udp(); t.sendto(b'from there', peer)")
     two("heard = dict(u.recvfrom(100)[::-1] for _ in range(2))")
     assert two("heard['10.41.2.1', 4200].decode()") == "from here"
@@ -92,9 +84,6 @@ def test_clients_are_shown_as_over_loopback(udp_actor: Start) -> None:
     assert two("[heard[other].decode(), other[0]]") == ["from there", "10.41.2.1"]
     two("u.sendto(b'and back', other)")
     assert one("t.recv(100).decode()") == "and back"
-    # Who binds such a port is reached by all, itself too.
-    one(f"high = server({ALIAS_PORTS.stop - 1})")
-    assert [each(f"ask('127.0.0.1', {ALIAS_PORTS.stop - 1})") for each in (one, two)] == ["?!", "?!"]
 
 
 def test_a_programs_own_sockets_come_first(udp_actor: Start) -> None:
@@ -103,12 +92,12 @@ def test_a_programs_own_sockets_come_first(udp_actor: Start) -> None:
     two("s = server(4300, word=' two')")
     assert [actor("ask('127.0.0.1', 4300)") for actor in (one, two)] == ["? one", "? two"]
     assert sorted(three("ask('127.0.0.1', 4300)") for _ in range(4)) == ["? one"] * 2 + ["? two"] * 2
-    # One that binds the port itself finds its own at once, and the others' a moment after it has given that up.
+    # One that binds the port itself finds its own, and the others' as soon as it has closed that.
     for _ in range(5):
         three("s = udp(4300); c = udp(); c.sendto(b'own', ('127.0.0.1', 4300))")
         assert three("s.recv(100).decode()") == "own"
         three("s.close()")
-        wait_until(lambda: three("ask('127.0.0.1', 4300)") in ("? one", "? two"), lambda: "the others")
+        assert three("ask('127.0.0.1', 4300)") in ("? one", "? two")
 
 
 def test_a_port_is_reached_as_soon_as_it_is_bound(udp_actor: Start) -> None:
@@ -136,19 +125,14 @@ def test_policy_is_checked(udp_actor: Start) -> None:
     assert udp_actor(ip="10.41.5.2")("ask('127.0.0.1', 4500)") == "ECONNREFUSED"
 
 
-def test_a_lone_program_has_no_routing_rules(udp_actor: Start) -> None:
+def test_a_lone_program_has_no_rules(udp_actor: Start) -> None:
     alone = udp_actor(ip="10.41.6.1")
     alone("s = server(4600)")
     assert alone("ask('127.0.0.1', 4600)") == "?!"
-    assert rules(alone) == []
+    assert rules(alone) == ""
     other = udp_actor(ip="10.41.6.1")
     assert other("ask('127.0.0.1', 4600)") == "?!"
-    assert "dport 4600" in "".join(rules(other))
-    assert "dport 4600" not in "".join(rules(alone))
-    other.close()
-    wait_until(lambda: rules(alone) == [], lambda: f"the rules to go: {rules(alone)}")
-    # Nor have several without ports.
-    assert rules(udp_actor(ip="10.41.6.2")) == rules(udp_actor(ip="10.41.6.2")) == []
+    assert "ip daddr 127.0.0.0/8 dup to" in rules(alone)
 
 
 @pytest.mark.parametrize(("sending", "taking"), [("tun-vnet", "packet-vnet"), ("packet", "tun")])
@@ -166,64 +150,27 @@ def test_batches(actor: Start, sending: str, taking: str) -> None:
 
 def test_loopback_survives_deaths_of_the_switchs_processes(switch: Switch, own_actor: Start) -> None:
     server, client = (equip(own_actor(ip="10.41.8.1")) for _ in range(2))
-    server("s = server(4800)")
+    server("s = server(4800, '::')")
     for restarts, role in enumerate(("relay", "worker-0", "supervisor"), 1):
         assert client("ask('127.0.0.1', 4800)") == "?!"
-        server("gone = udp(4801)")
-        assert "dport 4801" in "".join(rules(client))
         pid = next(process["pid"] for process in status(switch)["processes"] if process["role"] == role)
-        os.kill(pid, signal.SIGSTOP)
-        server("gone.close()")  # a relay that has stopped does not hear of it
         os.kill(pid, signal.SIGKILL)
         wait_until(lambda: status(switch)["restarts"] == restarts, lambda: f"another {role}")  # noqa: B023
-        wait_until(lambda: client("ask('127.0.0.1', 4800)") == "?!", lambda: "the rules to be set again")
-        wait_until(lambda: "dport 4801" not in "".join(rules(client)), lambda: "the rule to go")
+        wait_until(lambda: client("ask('::1', 4800)") == "?!", lambda: "an answer")
     server("t = server(4802)")
     assert client("ask('127.0.0.1', 4802)") == "?!"
-    client.close()
-    wait_until(lambda: rules(server) == [], lambda: f"the rules to go: {rules(server)}")
 
 
-def test_a_bind_that_signals_interrupt_ends_without_the_relay(switch: Switch, own_actor: Start) -> None:
-    server, _ = (equip(own_actor(ip="10.41.9.1")) for _ in range(2))
-    pid = next(process["pid"] for process in status(switch)["processes"] if process["role"] == "relay")
-    server("import signal; signal.signal(signal.SIGALRM, lambda *_: None); signal.siginterrupt(signal.SIGALRM, False)")
+def test_a_programs_own_sockets_need_no_relay(switch: Switch, own_actor: Start) -> None:
+    program, _ = (equip(own_actor(ip="10.41.9.1")) for _ in range(2))
+    pid = roles(switch)["relay"]
     os.kill(pid, signal.SIGSTOP)
     try:
-        server("signal.setitimer(signal.ITIMER_REAL, 0.2, 0.2); s = udp(4900); signal.setitimer(signal.ITIMER_REAL, 0)")
+        program("s = server(0, '::')")
+        for host in ("127.0.0.1", "::1", "10.41.9.1"):
+            assert program(f"ask('{host}', s.getsockname()[1])") == "?!"
     finally:
         os.kill(pid, signal.SIGCONT)
-    assert server("s.getsockname()[1]") == 4900
-
-
-def route_sockets(pid: int) -> Iterator[socket.socket]:
-    """Copies of a process's sockets by which rules are set."""
-    pidfd = os.pidfd_open(pid)
-    for name in os.listdir(f"/proc/{pid}/fd"):
-        if os.readlink(f"/proc/{pid}/fd/{name}").startswith("socket:"):
-            copy = socket.socket(fileno=copy_descriptor(pidfd, int(name)))
-            if copy.family == socket.AF_NETLINK and copy.proto == socket.NETLINK_ROUTE:
-                yield copy
-            else:
-                copy.close()
-    os.close(pidfd)
-
-
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root may have other processes' descriptors")
-@pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)
-def test_rules_that_could_not_be_set_are_tried_again(switch: Switch, own_actor: Start) -> None:
-    server, client = (equip(own_actor(ip="10.41.11.1")) for _ in range(2))
-    copies = list(route_sockets(roles(switch)["relay"]))
-    assert len(copies) == 2
-    room = copies[0].getsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF) // 2
-    for copy in copies:
-        copy.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0)  # the kernel's answers find no room
-    server("s = server(5100)")
-    assert client("ask('127.0.0.1', 5100)") == "ECONNREFUSED"  # and is not led astray
-    for copy in copies:
-        copy.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, room)
-        copy.close()
-    wait_until(lambda: client("ask('127.0.0.1', 5100)") == "?!", lambda: f"the rules: {rules(client)}")
 
 
 @pytest.mark.parametrize("mode", modes.possible()[:1], ids=str)

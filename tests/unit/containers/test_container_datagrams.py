@@ -4,9 +4,9 @@ import socket
 
 from appswitch.model.address import pack
 from appswitch.relay.engine_ports import bindings
-from appswitch.relay.loopback_rules import Socket
 from appswitch.relay.multicast import parse_memberships
 from appswitch.relay.packets import text
+from appswitch.relay.program import Socket
 
 
 def bound(*sockets: tuple[str, int, bool], closed: int = 0, ipv6: bool = True) -> list[str]:

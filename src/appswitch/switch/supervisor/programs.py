@@ -237,6 +237,7 @@ class Programs:
                 table.put_program(entry.number, entry.record())
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                 self.sandboxes.update_for(table, entry)
+                is_on_other_hosts = any(claim.host for claim in table.claims(entry.identity.vip))
             # No events are requested: EPOLLHUP is reported anyway, when the last process under the filter exits.
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
         except OSError as error:
@@ -251,7 +252,7 @@ class Programs:
             self._remove([entry])
             raise SwitchError(f"the switch cannot register the program ({error}): see {self._run_dir.log}") from None
         self.takeovers.on_attach(entry)
-        shared = len(self._registry.sharing(entry.identity.vip)) > 1
+        shared = is_on_other_hosts or len(self._registry.sharing(entry.identity.vip)) > 1
         has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
         helpers = ("compiler",) if has_hooks else ("tracer",) if traced else ()
         self.starting.wait(entry.number, client, shared=shared, also=helpers)
