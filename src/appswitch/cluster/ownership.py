@@ -15,10 +15,12 @@ from appswitch.cluster import rows
 from appswitch.model.address import pack, unpack
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Claim
+from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.policy.owners import Owners
 from appswitch.model.policy.party import Party
 from appswitch.model.service import Service
 from appswitch.table import gateways, sandboxes
+from appswitch.table.record_index import INSTANCE
 
 
 @dataclass(eq=False, repr=False)
@@ -47,6 +49,8 @@ class RowCheck:
             routed = [pack(attachment.address) for attachment in sandbox.attachments if attachment.routed]
             claimed = {"name": sandbox.name, "address": sandbox.vip, "tags": sandbox.tags}
             return self._refusal(host, 0, claimed, sandbox.aliases, routed)
+        if kind == INSTANCE and (instance := InstanceAddresses.from_record(host, value)) is not None:
+            return self._refusal(host, instance.uid, {}, addresses=instance.addresses)  # its claims cover the rest
         return None
 
     def _refusal(
@@ -83,5 +87,5 @@ def _changed_addresses(before: Owners, after: Owners) -> Iterator[bytes]:
 
 def _is_subject_to_owners(key: bytes) -> bool:
     if name := rows.record_name(key):
-        return name[0] in (gateways.GATEWAY, gateways.PUBLICATION, sandboxes.KIND)
+        return name[0] in (gateways.GATEWAY, gateways.PUBLICATION, sandboxes.KIND, INSTANCE)
     return rows.is_service(key) or rows.vip_of_claims(key) is not None

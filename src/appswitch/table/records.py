@@ -6,7 +6,8 @@ A value is anything that MessagePack can encode. Readers must validate it, since
 from __future__ import annotations
 
 import re
-from collections.abc import Callable, Mapping
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping
 from typing import Any, NamedTuple
 
 from appswitch.table import changes
@@ -47,7 +48,7 @@ class Records:
         #: Callbacks by kind, called once with each transaction that changes records of that kind.
         self.in_transaction: dict[str, Callable[[Any], None]] = {}
         #: Callbacks by kind, called for each changed record with its host, key, old and new value, and the transaction.
-        self.on_change: dict[str, Callable[[str, str, Any, Any, Any], None]] = {}
+        self.on_change: defaultdict[str, list[Callable[[str, str, Any, Any, Any], None]]] = defaultdict(list)
 
     def put(self, kind: str, key: str, value: Any) -> None:
         """Write a local record; None deletes it. Raises ValueError if too large, or OSError if the disk is full."""
@@ -75,13 +76,20 @@ class Records:
 
     def of_host(self, host: str) -> dict[RecordName, bytes]:
         """Return the packed values of all records of one host."""
-        wanted = host_id(host)
+        stored = []
         with self._storage.begin() as txn:
-            keys = txn.cursor(self.database).iternext(values=False)
-            stored = [
-                unpack(txn.get(key, db=self.database)) for key in keys if key.partition(b"/")[2].startswith(wanted)
-            ]
+            for prefix in self._kind_prefixes(txn):
+                stored += [unpack(value) for _, value in with_prefix(txn, self.database, prefix + host_id(host))]
         return {(kind, key): value for _, kind, key, value in stored}
+
+    def _kind_prefixes(self, txn: Any) -> Iterator[bytes]:
+        """Yield the start of the keys of each kind, without reading all records."""
+        cursor = txn.cursor(self.database)
+        has_more = cursor.first()
+        while has_more:
+            kind = cursor.key().partition(b"/")[0]
+            yield kind + b"/"
+            has_more = cursor.set_range(kind + b"0")  # the byte after "/"
 
     def hosts(self) -> set[str]:
         return {host for host, *_ in self._with_prefix(b"")}
@@ -95,8 +103,8 @@ class Records:
                 if (before := txn.get(db_key, db=self.database)) == stored:
                     continue
                 changed.add(kind)
-                if kind in self.on_change:
-                    self.on_change[kind](host, key, _value(before), _value(stored), txn)
+                for on_change in self.on_change.get(kind, ()):
+                    on_change(host, key, _value(before), _value(stored), txn)
                 put_or_delete(txn, self.database, db_key, stored)
             for kind in changed & self.in_transaction.keys():
                 self.in_transaction[kind](txn)

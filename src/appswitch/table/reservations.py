@@ -8,7 +8,9 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from hashlib import sha256
+from typing import Any
 
+from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.reservation import Reservation
 from appswitch.table.codec import pack, unpack
 from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
@@ -17,6 +19,9 @@ from appswitch.table.storage import TableStorage, put_or_delete, with_prefix
 KIND = "reservations"
 #: The first byte of a key, which says what follows it.
 _ADDRESS, _NAME = b"a", b"n"
+#: The instance addresses that belong to a reservation: by that address, and by the reservation.
+_INSTANCE = b"i"
+_INSTANCES_OF = b"o"
 _BATCH_SIZE = 64
 
 
@@ -26,8 +31,22 @@ class ReservationTable:
         self._database = storage.open_optional(b"reservations")
 
     def at(self, address: bytes) -> Reservation | None:
-        """Return a reservation of this address, preferring one that is held."""
-        return next(iter(self._with_prefix(_ADDRESS + address)), None)
+        """Return a reservation of this address, preferring one that is held, or else the one of its instance."""
+        return next(iter(self._with_prefix(_ADDRESS + address) or self._with_prefix(_INSTANCE + address)), None)
+
+    def keep_addresses(self, instance: InstanceAddresses, txn: Any) -> None:
+        """Reserve the addresses of an instance that is gone, for as long as its name stays reserved for its host."""
+        for name, address in zip((instance.name or "", instance.hostname), instance.addresses, strict=False):
+            suffix = _digest(repr(Reservation(instance.host, name, instance.vip)))
+            if (value := txn.get(_ADDRESS + instance.vip + suffix, db=self._database)) is not None:
+                txn.put(_INSTANCE + address + suffix, value, db=self._database)
+                txn.put(_INSTANCES_OF + suffix + address, address, db=self._database)
+
+    def _release_addresses(self, suffix: bytes, txn: Any) -> None:
+        for key, address in list(with_prefix(txn, self._database, _INSTANCES_OF + suffix)):
+            txn.delete(key, db=self._database)
+            txn.delete(_INSTANCE + address + suffix, db=self._database)
+            self._storage.generations.changed(address, txn)
 
     def named(self, name: str) -> list[Reservation]:
         return list(self._with_prefix(_NAME + _digest(name)))
@@ -37,7 +56,8 @@ class ReservationTable:
         return self._with_prefix(_ADDRESS)
 
     def addresses(self, txn: object) -> list[bytes]:
-        return [key[1:17] for key, _ in with_prefix(txn, self._database, _ADDRESS)]  # 16 bytes follow the prefix
+        keys = (key for prefix in (_ADDRESS, _INSTANCE) for key, _ in with_prefix(txn, self._database, prefix))
+        return [key[1:17] for key in keys]  # 16 bytes follow the prefix
 
     def write(self, changes: Mapping[Reservation, bool | None]) -> None:
         """Set whether these reservations are held; None deletes one. Raises OSError if the disk is full."""
@@ -49,6 +69,8 @@ class ReservationTable:
                     put_or_delete(txn, self._database, _ADDRESS + reservation.address + suffix, value)
                     if reservation.name:
                         put_or_delete(txn, self._database, _NAME + _digest(reservation.name) + suffix, value)
+                    if value is None:
+                        self._release_addresses(suffix, txn)
                     self._storage.generations.changed(reservation.address, txn)
 
     def _with_prefix(self, prefix: bytes) -> dict[Reservation, bool]:

@@ -4,6 +4,7 @@ A destination address is one of these:
 - a program's virtual IP, or loopback, which stands for the caller's own virtual IP;
 - the address that a container engine gave to a *sandbox*, which is a container's or pod's network namespace;
 - a Kubernetes ClusterIP;
+- the address of one instance of a name, or of another host of the caller's application (`redirects.py`);
 - in a secure cluster, an address that stays reserved for a host that is away;
 - any other address, which is outside AppSwitch.
 
@@ -13,6 +14,7 @@ TCP uses `Routes.connect`. UDP finds the listeners itself, and then calls `Route
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
+from dataclasses import replace
 from typing import NamedTuple
 
 from appswitch.linux.routes import is_routed
@@ -27,11 +29,13 @@ from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance, cluster_ip
 from appswitch.model.routing.cluster_ip import ClusterIp, Translate
 from appswitch.model.routing.egress import Virtual
+from appswitch.model.routing.redirect import Redirect, ToHost
 from appswitch.model.routing.resolve import vip_and_destination
-from appswitch.model.routing.results import Decision, DirectFirst, GoOutside, Reach
+from appswitch.model.routing.results import Decision, Direct, DirectFirst, DirectUnlessServed, GoOutside, Reach
 from appswitch.model.routing.route import Caller, Lookup, route
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
+from appswitch.table import redirects
 from appswitch.table.outside_names import NameDependency, OutsideNames
 from appswitch.table.store import Table
 
@@ -73,18 +77,18 @@ class Routes:
         """
         table, client = self._table, caller.identity
         vip, visible_address = vip_and_destination(client, address)  # maps loopback to the client's own virtual IP
+        depends_on = redirects.dependencies(table, client, vip)
+        redirect = redirects.find(table, client, caller.container, address, port, TCP)
+        if redirect is not None and (redirected := self._redirected(caller, redirect, port, access, is_live)):
+            return redirected, Dependencies(depends_on)
+
         listeners, is_in_use = table.lookup(vip, port, client=client)
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
             listeners = table.sandboxes.visible(client, caller.container, listeners, visible_address)
         destination = self.lookup(caller, address, port, TCP, list(filter(is_live, listeners)), known=is_in_use)
         if destination.is_vip or destination.reserved_for:
-            decision = self.decide(caller, destination, access)
-            if found := self.detour(caller, destination):
-                service = ClusterIp(found[0][0].name, tuple((endpoint, port) for _, endpoint in found))
-                return Translate(service, decision, is_vip=True), Dependencies((vip,))
-            return self._with_fallback(caller, decision), Dependencies((vip,))
+            return self._to_virtual_ip(caller, destination, access), Dependencies(depends_on)
 
-        depends_on = [vip]
         if caller.container is not None:
             depends_on.append(client.vip)  # a change of the caller's sandbox is recorded under its virtual IP
         if (sandbox := destination.target) is not None:
@@ -94,6 +98,10 @@ class Routes:
             destination = destination._replace(rows=listeners)
         decision, by_names = self._decide(caller, destination._replace(names=(name,) if name else ()), access)
         decision = self._with_fallback(caller, decision)
+        if redirect is not None and isinstance(decision, Direct):
+            decision = DirectUnlessServed(
+                decision.client, decision.verdict, names=decision.names, unenforced=decision.unenforced
+            )
         # Changes of gateways are not recorded under any address.
         dependencies = Dependencies(None if caller.egress == "gateway" else depends_on, destination.virtual, by_names)
         own = destination.caller_sandbox
@@ -103,6 +111,33 @@ class Routes:
                 entry, decision, cluster_ip.is_left_to_proxy(own, entry, is_judged=is_judged)
             ), dependencies
         return decision, dependencies
+
+    def _to_virtual_ip(self, caller: Caller, to: Lookup, access: Access | None) -> Decision | Translate:
+        decision = self.decide(caller, to, access)
+        if found := self.detour(caller, to):
+            service = ClusterIp(found[0][0].name, tuple((endpoint, to.port) for _, endpoint in found))
+            return Translate(service, decision, is_vip=True)
+        return self._with_fallback(caller, decision)
+
+    def _redirected(
+        self,
+        caller: Caller,
+        redirect: Redirect,
+        port: int,
+        access: Access | None,
+        is_live: Callable[[Service], bool] | None,
+    ) -> Decision | Translate | None:
+        """Decide for an address that stands for a part of a virtual IP. Return None if it does not at this port."""
+        client = caller.identity
+        listeners, _ = self._table.lookup(redirect.vip, port, client=client)
+        listeners = redirect.select(list(filter(is_live, listeners)))
+        if isinstance(redirect, ToHost) and not listeners:
+            return None
+        if redirect.vip == client.vip:  # the address names another replica, even if the virtual IP means this one
+            container = caller.container and caller.container._replace(exclusive=False)
+            listeners = self._table.sandboxes.visible(client, container, listeners, redirect.destination)
+        decision = self._to_virtual_ip(caller, Lookup(redirect.destination, port, TCP, listeners, is_vip=True), access)
+        return replace(decision, is_redirected=True) if isinstance(decision, Reach) else decision
 
     def detour(self, caller: Caller, to: Lookup) -> list[tuple[Sandbox, bytes]]:
         """Return the sandboxes and their addresses that stand in for a virtual IP, if it is reached by a detour."""

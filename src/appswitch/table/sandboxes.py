@@ -33,7 +33,7 @@ class SandboxTable:
     ) -> None:
         self._storage, self._records, self._program = storage, records, program
         self.database = storage.open_optional(b"sandboxes")
-        records.on_change[KIND] = self._on_record_changed
+        records.on_change[KIND].append(self._on_record_changed)
 
     def put(self, id_: int, box: Sandbox | None) -> None:
         """Write a local sandbox; None deletes it. Raises OSError if the disk is full."""

@@ -21,7 +21,9 @@ import lmdb
 
 from appswitch.linux.storage import reserve
 from appswitch.model import app_tags, event
+from appswitch.model.host_addresses import HostAddresses
 from appswitch.model.identity import Claim, Identity
+from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.service import TCP, PeerEndpoint, Service
 from appswitch.model.states import DRAIN, HOST
 from appswitch.table import changes as watchers
@@ -35,6 +37,7 @@ from appswitch.table.instance_states import Marks
 from appswitch.table.own_ports import OwnPorts
 from appswitch.table.poke import RECORDS, SOCKET_NAME, RouterNotifier
 from appswitch.table.policy import PolicyTable
+from appswitch.table.record_index import HOST_ADDRESSES, INSTANCE, RecordIndex
 from appswitch.table.records import DRAINED, Records
 from appswitch.table.reservations import KIND as NOTICES
 from appswitch.table.reservations import ReservationTable
@@ -84,7 +87,7 @@ class Table:
         self._env: Final = lmdb.open(
             path,
             map_size=MAP_SIZE,
-            max_dbs=24,
+            max_dbs=32,
             max_readers=512,
             subdir=True,
             sync=False,
@@ -118,6 +121,17 @@ class Table:
         self.trust = TrustTable(storage)
         self.reservations = ReservationTable(storage)
         self.own_ports = OwnPorts(storage)
+        #: The addresses of single programs, by virtual IP and by those addresses. `table.instances` validates them.
+        self.instances = RecordIndex(
+            storage, self.records, INSTANCE, b"v", InstanceAddresses.from_record, lambda each: [each.vip]
+        )
+        self.instance_addresses = RecordIndex(
+            storage, self.records, INSTANCE, b"i", InstanceAddresses.from_record, lambda each: each.addresses
+        )
+        self.instances.on_removed = self.reservations.keep_addresses
+        self.host_addresses = RecordIndex(
+            storage, self.records, HOST_ADDRESSES, b"h", HostAddresses.from_record, lambda each: each.addresses
+        )
 
     @cached_property
     def grants(self) -> Grants:

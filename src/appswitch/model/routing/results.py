@@ -24,6 +24,8 @@ class Reach:
     source: bytes
     client: Party
     verdicts: Sequence[Verdict]
+    #: True if the client sees the address that it gave instead of `destination` (`redirect.py`).
+    is_redirected: bool = field(default=False, kw_only=True)
 
 
 @dataclass(frozen=True, slots=True)
@@ -53,6 +55,11 @@ class GoOutside:
 @dataclass(frozen=True, slots=True)
 class Direct(GoOutside):
     """Use the host's network, or a container's default route."""
+
+
+@dataclass(frozen=True, slots=True)
+class DirectUnlessServed(Direct):
+    """A `Direct` to a host at which the client's application may just have opened the port. That host is asked first."""
 
 
 @dataclass(frozen=True, slots=True)

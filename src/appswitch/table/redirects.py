@@ -1,0 +1,62 @@
+"""Finds out whether a destination stands for a part of a virtual IP (`model.routing.redirect`)."""
+
+from __future__ import annotations
+
+from appswitch.model.address import is_v4
+from appswitch.model.containers.container import Container
+from appswitch.model.identity import Identity, vip_behind
+from appswitch.model.routing.redirect import Redirect, ToHost, ToInstance, destination_for
+from appswitch.table import instances
+from appswitch.table.store import Table
+
+
+def find(
+    table: Table, client: Identity, container: Container | None, address: bytes, port: int, protocol: int
+) -> Redirect | None:
+    """Return what a destination stands for, or None if it means only itself."""
+    if (redirect := to_instance(table, address)) is not None:
+        return redirect
+    if container is not None and container.plain:  # it must reach what it reaches under runc
+        return None
+    return _to_host(table, client, address, port, protocol)
+
+
+def to_instance(table: Table, address: bytes) -> ToInstance | None:
+    if not (found := instances.at(table, vip_behind(address))):
+        return None
+    vip = found[0].vip
+    if is_v4(address) and not is_v4(vip):
+        return None
+    return ToInstance(vip, destination_for(vip, address), frozenset((each.host, each.program) for each in found))
+
+
+def _to_host(table: Table, client: Identity, address: bytes, port: int, protocol: int) -> ToHost | None:
+    # Several hosts may have one address, such as that of Docker's bridge. This host's own addresses mean the machine.
+    hosts = table.host_addresses.at(address, limit=2)
+    if len(hosts) != 1 or not (host := hosts[0].host) or hosts[0].has_native_server(port, protocol):
+        return None
+    if table.names_of(address) is not None or table.reservations.at(address) is not None:
+        return None
+    users = {claim.uid for claim in table.claims(client.vip) if claim.host == host}
+    owners = table.policy.owners()
+    if not users or any(owners.refusal(table.policy.claimant(host, uid), addresses=[address]) for uid in users):
+        return None
+    return ToHost(client.vip, destination_for(client.vip, address), host)
+
+
+def dependencies(table: Table, client: Identity, address: bytes) -> list[bytes]:
+    """Return the addresses whose changes in the table may alter the result of `find`."""
+    address = vip_behind(address)
+    vips = {each.vip for each in table.instance_addresses.at(address)}
+    if table.host_addresses.at(address, limit=1):
+        vips.add(client.vip)
+    return [address, *vips]
+
+
+def server_address(table: Table, client: Identity, address: bytes) -> bytes:
+    """Return the address that the server sees on an open connection between programs, given the client's peer."""
+    if (redirect := to_instance(table, address)) is not None:
+        return redirect.destination
+    if table.names_of(address) is None and table.host_addresses.at(address, limit=1):
+        return destination_for(client.vip, address)
+    return address
