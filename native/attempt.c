@@ -64,7 +64,7 @@ void attempt_set_addresses(struct attempt *attempt, enum kind kind)
 Object attempt_add_end(const struct attempt *attempt, Object cookie, Object options)
 {
     struct note shown = attempt->note;
-    if (attempt->translation != Py_None)
+    if (attempt->cluster_ip.port)
         shown.server = attempt->cluster_ip;
     return end_add(attempt->call->program, cookie, attempt->family, false, &shown, options);
 }

@@ -121,6 +121,8 @@ bool handle_connect(struct call *call)
         return connect_outside(&attempt);
     if (!is_a(attempt.reach, SUPPORT(Reach)))
         return false;
+    if (!attempt.cluster_ip.port && IS(attempt.reach, is_redirected))
+        attempt.cluster_ip = attempt.note.server;
     attempt_order(&attempt);
     attempt.row = item(attempt.rows, 0);
     return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);

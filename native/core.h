@@ -161,9 +161,9 @@ struct attempt {
     bool is_order_cached; /* the rotation supplied the rows */
     uint64_t started_at;
     struct note note;
-    /* For a ClusterIP: the address that the program gave, and a cluster_ip.Translation. Otherwise the latter is None.
-     */
+    /* The address that the program gave, if that is a ClusterIP or is redirected. Otherwise its port is 0. */
     struct name cluster_ip;
+    /* A cluster_ip.Translation for a ClusterIP, or None. */
     Object translation;
     /* On this host, the server's socket goes to a waiting accept(), or else into the listener's queue by a carrier. */
     Object listener, waiter;

@@ -84,7 +84,7 @@ static int to_acceptor(const struct attempt *attempt, int *error)
 
 static bool is_to_itself(const struct attempt *attempt)
 {
-    return attempt->translation == Py_None && GET_INT(attempt->row, program) == GET_INT(attempt->call->program, number);
+    return !attempt->cluster_ip.port && GET_INT(attempt->row, program) == GET_INT(attempt->call->program, number);
 }
 
 /* Return whether the program's only listener at the port has a TCP socket that accepts without waiting for data. */

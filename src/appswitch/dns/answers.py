@@ -4,6 +4,9 @@ A name in the table is answered here, both bare (`web`) and under the domain (`w
 below it (`_80._tcp.web`, `_http._tcp.web`). So are, whether known or not, all names under the domain, `localhost` (RFC
 6761, 6.3) and the reverse names of the virtual IP range. Everything else goes to the host's resolvers.
 
+`instances.web` has an address for each instance, and `_80._tcp.instances.web` an SRV record. Its target is the
+instance's hostname, or else a name such as `100-70-1-3.instances.web`.
+
 All clients get the same answers, except for names that a program waits for (`WithExpectedNames`) and its aliases
 (`WithAliases`). Nothing is cached here.
 """
@@ -12,6 +15,7 @@ from __future__ import annotations
 
 import ipaddress
 import math
+import re
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -22,8 +26,10 @@ from typing import Any, Protocol
 
 from appswitch.dns import message as dns
 from appswitch.dns import ports
+from appswitch.model.instance_address import LIST_LABEL
 
 _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
+_LIST_NAME = re.compile(rf"(?:(?:_[^.]+\.)?_(?:tcp|udp)\.|\d+-\d+-\d+-\d+\.)?{LIST_LABEL}\.(.+)")
 TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long
 BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
@@ -44,6 +50,9 @@ class NameDirectory(Protocol):
     def serves(self, name: str, protocol: int, port: int) -> bool:
         """Return whether `name` has a generally reachable service at this port. `protocol` is an IP protocol number."""
 
+    def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
+        """Return a name and an address for each instance of `name`, or for those that serve a protocol and port."""
+
 
 @dataclass(frozen=True, slots=True)
 class WithExpectedNames:
@@ -62,6 +71,9 @@ class WithExpectedNames:
     def serves(self, name: str, protocol: int, port: int) -> bool:
         return self.known.serves(name, protocol, port)
 
+    def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
+        return self.known.instances(name, service)
+
 
 @dataclass(frozen=True, slots=True)
 class WithAliases:
@@ -78,6 +90,9 @@ class WithAliases:
 
     def serves(self, name: str, protocol: int, port: int) -> bool:
         return self.known.serves(self.links.get(name, name), protocol, port)
+
+    def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
+        return self.known.instances(self.links.get(name, name), service)
 
 
 @dataclass(frozen=True, slots=True)
@@ -159,7 +174,7 @@ class _LocalAnswer:
     rcode: int
     records: Sequence[tuple[int, Any]] = ()
     zone: Labels | None = None  # for which the answer is authoritative; an empty answer has its SOA
-    additional: Sequence[tuple[int, str]] = ()  # the addresses of an SRV record's target
+    additional: Sequence[tuple[str, str]] = ()  # the SRV records' targets, each with one of its addresses
 
 
 @lru_cache(maxsize=8)
@@ -203,6 +218,10 @@ def _look_up_name(
     """Return the answer for a name without our domain, or None if it is unknown. `zone` is None for a bare name."""
     if (name := _dotted_name(labels)) is None:
         return None
+    # This comes first, so that no program can take the list's name from the name's owner.
+    if (listed := listed_name(name)) is not None and directory.addresses(listed) is not None:
+        owner = labels[-(listed.count(".") + 1) :]
+        return _look_up_instances(query, name.split(".")[: -len(owner) - 1], listed, directory, domain, zone or owner)
     if (addresses := directory.addresses(name)) is not None:
         return _existing_name(query, _address_records(addresses), zone or labels)
     # An SRV name begins with one or two labels, `_tcp` or `_http._tcp`, before the program's name.
@@ -211,7 +230,7 @@ def _look_up_name(
     if prefix_size and (addresses := directory.addresses(base)) is not None:
         prefix, owner = labels[:prefix_size], labels[prefix_size:]
         return _look_up_service(query, prefix, base, addresses, directory, domain, zone or owner)
-    if isinstance(directory, WithAliases) and base in directory.links:
+    if isinstance(directory, WithAliases) and (listed or base) in directory.links:
         return _LocalAnswer(dns.NXDOMAIN, (), zone or labels)  # upstream may have an unrelated such name
     # A name that is only a parent of others, as `prod` is of `db.prod`, is unknown too. It does exist (RFC 8020, 2),
     # but musl ends its search at a name without data, and would miss the host's `prod`. An intermediate resolver that
@@ -235,8 +254,44 @@ def _look_up_service(
     port = ports.port_of(service)
     if port is None or not directory.serves(name, protocol, port):
         return _LocalAnswer(dns.NXDOMAIN, (), zone)
-    answer = _existing_name(query, [(dns.SRV, (port, *_qualified([name], domain)))], zone)
-    return replace(answer, additional=_address_records(addresses)) if answer.records else answer
+    # One virtual IP stands for all instances. The instance is chosen at connect().
+    return _service_answer(query, port, {name: addresses}, domain, zone)
+
+
+def listed_name(name: str) -> str | None:
+    """Return `web` for `instances.web` and for the SRV and instance names below that, and None for any other name."""
+    match = _LIST_NAME.fullmatch(name)
+    return match[1] if match else None
+
+
+def _look_up_instances(
+    query: dns.Query, prefix: Sequence[str], name: str, directory: NameDirectory, domain: str, zone: Labels
+) -> _LocalAnswer:
+    """Answer for the labels `prefix` before `instances.NAME`."""
+    match prefix:
+        case []:
+            return _existing_name(query, _address_records(list(directory.instances(name, None).values())), zone)
+        case ["_tcp" | "_udp"]:
+            return _existing_name(query, (), zone)
+        case [label]:
+            for target, address in directory.instances(name, None).items():
+                if target.startswith(f"{label}.{LIST_LABEL}."):
+                    return _existing_name(query, _address_records([address]), zone)
+        case [service, protocol] if port := ports.port_of(service):
+            instances = directory.instances(name, (_PROTOCOLS[protocol.encode()], port))
+            targets = {target: [address] for target, address in instances.items()}
+            return _service_answer(query, port, targets, domain, zone)
+    return _LocalAnswer(dns.NXDOMAIN, (), zone)
+
+
+def _service_answer(
+    query: dns.Query, port: int, targets: Mapping[str, Sequence[str]], domain: str, zone: Labels
+) -> _LocalAnswer:
+    """Return an SRV record for each of the `targets`, which are names with their addresses."""
+    qualified = dict(zip(_qualified(list(targets), domain), targets.values(), strict=True))
+    answer = _existing_name(query, [(dns.SRV, (port, target)) for target in qualified], zone)
+    additional = [(target, address) for target, addresses in qualified.items() for address in addresses]
+    return replace(answer, additional=additional) if answer.records else answer
 
 
 def _address_records(texts: Sequence[str]) -> list[tuple[int, Any]]:
@@ -325,11 +380,10 @@ def _build(query: dns.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
     records = answer.records[: limit // 16 + 1]  # a record takes at least 16 bytes
     answers = [dns.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
     authority = [] if answers or zone is None else [dns.record(apex, dns.SOA, TTL, _record_data(dns.SOA, None, apex))]
-    srv_values = [value for kind, value in answer.records if kind == dns.SRV]
     additional = [
         dns.record(_encode_name(target), kind, TTL, _record_data(kind, text, apex))
-        for _port, target in srv_values
-        for kind, text in answer.additional
+        for target, address in answer.additional
+        for kind, text in _address_records([address])
     ]
     opt = [] if query.edns is None else [dns.opt(query.edns.dnssec_ok, answer.rcode)]
 
@@ -359,7 +413,6 @@ def _record_data(kind: int, value: Any, apex: bytes) -> bytes:
     if kind == dns.NS:
         return apex
     if kind == dns.SRV:
-        # One virtual IP stands for all instances. The instance is chosen at connect().
         port, target = value
         return struct.pack("!3H", 0, 0, port) + _encode_name(target)
     return ipaddress.ip_address(value).packed

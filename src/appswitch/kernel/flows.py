@@ -18,9 +18,9 @@ from appswitch.model import flow as flows
 from appswitch.model.address import unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.egress import OUTSIDE
-from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import TCP
+from appswitch.table import redirects
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
@@ -68,8 +68,7 @@ class FlowReader:
     ) -> Flow:
         """Return one map entry's flow, and record any denial or audit. `instance` is the chosen one, if still known."""
         identity, program, (destination, port) = client.identity, client.number, target
-        vip, _ = vip_and_destination(identity, destination)
-        name = next(iter(self._table.names_of(vip) or ()), None)
+        name = redirects.service_name(self._table, identity, destination)
         flow = Flow(identity.label, program, name, unpack(destination), port, TCP)
         decision = self._route_maps.decide(client, destination, port)
         if error == errno.ENOBUFS:  # the hook found no route map

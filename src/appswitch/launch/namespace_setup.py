@@ -63,6 +63,7 @@ class NamespacePlan(NamedTuple):
     gateway: str = ""  # the engine's IPv4 gateway, used only with `as_engine`
     interfaces: Sequence[Interface] = ()  # the engine's devices that have addresses, used only with `as_engine`
     multicast: bool = False  # IPv4 multicast and broadcast leave through the device
+    hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
 
 
 class ProgramNamespace(NamedTuple):
@@ -105,11 +106,24 @@ def build(plan: NamespacePlan) -> ProgramNamespace:
     if plan.hostname:
         with _step(f"set the hostname to {plan.hostname}", "leave --hostname out"):
             namespace.set_hostname(plan.hostname)
+            _list_on_loopback(plan.hostname_address)
+    own_address = plan.hostname_address or plan.addresses[0]
     with _step(f"mount {plan.resolv_conf} over /etc/resolv.conf", "check that this user can read that file"):
-        host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, plan.addresses[0])
+        host_files.install(plan.resolv_conf, plan.private_dir, os.uname().nodename, own_address)
     if plan.private_dir:
         root_files.install(copies, plan.private_dir)
     return program_namespace
+
+
+def _list_on_loopback(address: str) -> None:
+    """Show an IPv4 address among the interfaces, where servers such as NATS look to recognize themselves.
+
+    It gets no local route, because the relay decides which program receives a datagram for it.
+    """
+    if address and ":" not in address:
+        with netlink.RouteSocket() as route:
+            route.ask(netlink.address_message(LOOPBACK_INDEX, address))
+            route.ask(netlink.no_local_route_message(LOOPBACK_INDEX, address))
 
 
 def populate(plan: NamespacePlan) -> ProgramNamespace:

@@ -153,6 +153,13 @@ def local_route_message(index: int, address: str) -> Message:
     return _RTM_NEWROUTE, CREATE, body
 
 
+def no_local_route_message(index: int, address: str) -> Message:
+    """Build a request that deletes the local route that the kernel has added for a device's IPv4 address."""
+    body = RTMSG.pack(socket.AF_INET, 32, 0, 0, _RT_TABLE_LOCAL, 0, _RT_SCOPE_HOST, _RTN_LOCAL, 0)
+    body += attribute(_RTA_DST, socket.inet_aton(address)) + attribute(_RTA_OIF, struct.pack("=I", index))
+    return _RTM_DELROUTE, ACK, body
+
+
 def default_route_message(index: int, family: int, source: str = "") -> Message:
     """Build a request for a default route through a device, without a gateway. `source` is the preferred source."""
     scope = _RT_SCOPE_LINK if family == socket.AF_INET else 0  # IPv6 routes have no scope

@@ -67,9 +67,14 @@ def _is_name(text: str) -> bool:
         return False
 
 
-def choose(seed: str, network: IPv4Network, is_free: Callable[[bytes], bool]) -> bytes:
-    """Return the first free hash of `seed` in the range, or b"" if there is none."""
-    candidates = (derived_vip(seed, network, attempt) for attempt in range(MAX_ATTEMPTS))
+def for_program(name: str, host: str, network: IPv4Network, is_free: Callable[[bytes], bool]) -> bytes:
+    """Return an address for a program, or b"". It is odd, so that instances leave half of the range to names."""
+    return for_hostname(f"{name}@{host}", network, lambda address: address[-1] % 2 == 1 and is_free(address))
+
+
+def for_hostname(hostname: str, network: IPv4Network, is_free: Callable[[bytes], bool]) -> bytes:
+    """Return the first free hash of a hostname in the range, or b"" if there is none."""
+    candidates = (derived_vip(hostname, network, attempt) for attempt in range(MAX_ATTEMPTS))
     return next(filter(is_free, candidates), b"")
 
 

@@ -10,7 +10,8 @@ from __future__ import annotations
 
 import hashlib
 import ipaddress
-from collections.abc import Iterable, Mapping
+import itertools
+from collections.abc import Callable, Iterable, Mapping
 from fnmatch import fnmatchcase
 from typing import NamedTuple
 
@@ -60,6 +61,7 @@ def assign(
     network: ipaddress.IPv4Network,
     seed: bytes,
     shared: Iterable[str] = (),
+    is_instance_address: Callable[[bytes], bool] = lambda address: False,
 ) -> Identity:
     """Return the identity for a new program. `live` has the current claims by virtual IP.
 
@@ -82,15 +84,18 @@ def assign(
         )
     derived = False
     if ip is not None:
+        if ip not in live and is_instance_address(ip):
+            raise Refusal(f"{unpack(ip)} is the address of one instance of a running program: choose another --ip")
         vip = ip
     elif holder is not None:
         vip, derived = holder.vip, holder.derived
     else:
         assert name is not None
-        attempt = 0
-        while any(claim.name != name for claim in live.get(derived_vip(name, network, attempt), ())):
-            attempt += 1
-        vip, derived = derived_vip(name, network, attempt), True
+        derived = True
+        for attempt in itertools.count():
+            vip = derived_vip(name, network, attempt)
+            if not is_instance_address(vip) and all(claim.name == name for claim in live.get(vip, ())):
+                break
     claims = list(live.get(vip, ()))
     # A shared name opens only the address that it already has.
     open_to_all = is_shared(name, shared) and any(is_shared(claim.name, shared) for claim in claims)

@@ -21,6 +21,7 @@ from appswitch.dns.answers import (
     WithAliases,
     WithExpectedNames,
     end_search,
+    listed_name,
 )
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
@@ -35,7 +36,7 @@ from appswitch.relay.program import RelayProgram
 from appswitch.relay.recent_answers import CONTAINER_LIFETIME, RecentAnswers, may_reuse, samples_needed
 from appswitch.relay.resolver_file import ResolverFile
 from appswitch.relay.resolvers import Resolvers
-from appswitch.table import names
+from appswitch.table import instances, names
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.relay")
@@ -52,11 +53,12 @@ class _ScopedDirectory:
     """One program's view of the DNS directory: `find` resolves a name in that program's scope."""
 
     directory: NameDirectory
+    table: Table
     find: Callable[[str], names.Match | None]
 
     def addresses(self, name: str) -> list[str] | None:
         match = self.find(name)
-        return None if match is None else [unpack(match.vip)]
+        return None if match is None else [unpack(instances.address_of(self.table, *match))]
 
     def names(self, address: str) -> list[str]:
         return self.directory.names(address)
@@ -64,6 +66,10 @@ class _ScopedDirectory:
     def serves(self, name: str, protocol: int, port: int) -> bool:
         match = self.find(name)
         return match is not None and self.directory.serves(match.name, protocol, port)
+
+    def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
+        match = self.find(name)
+        return {} if match is None else self.directory.instances(match.name, service)
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,6 +96,12 @@ class _WithReservedNames:
         if self.known.serves(name, protocol, port):
             return True
         return _reserved_addresses(self.table, self.asker, name) is not None and self.known.addresses(name) is None
+
+    def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
+        if listed := self.known.instances(name, service):
+            return listed
+        # After an empty answer, a resolver would go on to the host's search domains.
+        return {name: address for address in _reserved_addresses(self.table, self.asker, name) or ()}
 
 
 def _reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:
@@ -257,6 +269,7 @@ class DnsQueries:
         """Return an empty answer if the query would lead from a reserved name to a search domain of the host."""
 
         def addresses(name: str) -> list[str] | None:
+            name = listed_name(name) or name
             return _reserved_addresses(self._table, asker, asker.aliases.get(name, name) if asker else name)
 
         search = self._resolver_file.search
@@ -272,7 +285,7 @@ class DnsQueries:
         """Return the directory as the asker sees it, with its scope, its `--wait-for` names and its aliases."""
         view = self._directory
         if asker is not None and asker.identity is not None:
-            view = _ScopedDirectory(view, partial(find, asker))
+            view = _ScopedDirectory(view, self._table, partial(find, asker))
         if asker is not None and asker.expected_names:
             view = WithExpectedNames(view, asker.expected_names)
         if with_reserved:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from appswitch.model import capabilities, instance_address
+from appswitch.model.address import unpack
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.switch.registry import ProgramEntry, Registry
 from appswitch.table import instances
@@ -30,13 +31,27 @@ def assign(table: Table, registry: Registry, entry: ProgramEntry) -> None:
         return reservation is None or reservation.address == identity.vip
 
     siblings = [each for each in others if each.identity.vip == identity.vip and each is not entry]
-    seed = f"{identity.name_or_address}@{table.own_name()}"
-    entry.instance_address = _of_container(entry, siblings) or instance_address.choose(seed, registry.network, is_free)
+    entry.instance_address = _of_container(entry, siblings) or instance_address.for_program(
+        identity.name_or_address, table.own_name(), registry.network, is_free
+    )
     taken.add(entry.instance_address)
     if entry.instance_address and (hostname := entry.hostname) and hostname != identity.name:
         holders: list[ProgramEntry | InstanceAddresses] = [*siblings, *instances.under(table, identity.vip)]
         shared = max((each.hostname_address for each in holders if each.hostname == hostname), default=b"")
-        entry.hostname_address = shared or instance_address.choose(hostname, registry.network, is_free)
+        entry.hostname_address = shared or instance_address.for_hostname(hostname, registry.network, is_free)
+
+
+def assign_to_new(table: Table, registry: Registry, entry: ProgramEntry) -> None:
+    """Like `assign`, for a program that has not started yet, and so can still see its hostname's address itself."""
+    assign(table, registry, entry)
+    if entry.hostname_address and _may_announce(table):
+        entry.own_address = unpack(instance_address.in_family_of(entry.identity.vip, entry.hostname_address))
+
+
+def is_assigned(table: Table, registry: Registry, address: bytes) -> bool:
+    """Return whether a program of any host has this instance address."""
+    is_local = any(address in entry.instance_addresses for entry in registry.entries.values())
+    return is_local or any(each.host for each in instances.at(table, address))
 
 
 def _of_container(entry: ProgramEntry, siblings: list[ProgramEntry]) -> bytes:
@@ -47,7 +62,7 @@ def _of_container(entry: ProgramEntry, siblings: list[ProgramEntry]) -> bytes:
     return next((each.instance_address for each in beside), b"")
 
 
-def may_announce(table: Table) -> bool:
+def _may_announce(table: Table) -> bool:
     """Return whether a program may announce its hostname's address, which version 0.4.0 and earlier cannot reach."""
     members = (name for name, member in table.members().items() if not member["own"] and table.relay(name))
     return all(capabilities.INSTANCES in table.policy.capabilities(name) for name in members)

@@ -8,7 +8,7 @@ from __future__ import annotations
 import ipaddress
 import itertools
 import os
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field, replace
 from typing import Any, NamedTuple
 
@@ -63,6 +63,11 @@ class ProgramEntry:
     places: list[PublishedSocket] = field(default_factory=list)
     fenced: str = ""
     hostname: str | None = None
+    #: The addresses that lead to this program alone, and to all with its hostname, or b"" (`model.instance_address`).
+    instance_address: bytes = b""
+    hostname_address: bytes = b""
+    #: What its hostname resolves to inside the program, or "" for its virtual IP.
+    own_address: str = ""
     container: Container | None = None
     #: Whether `--egress` was given. Otherwise `options.egress` follows the setting of a switch that adopts it.
     chose_egress: bool = False
@@ -71,6 +76,10 @@ class ProgramEntry:
     @property
     def diags(self) -> Diags:
         return Diags(*self.fds["diags"])
+
+    @property
+    def instance_addresses(self) -> list[bytes]:
+        return [address for address in (self.instance_address, self.hostname_address) if address]
 
     @property
     def namespace(self) -> int:
@@ -120,6 +129,9 @@ class ProgramEntry:
             "places": self.places,
             "fenced": self.fenced,
             "hostname": self.hostname,
+            "instance_address": self.instance_address.hex(),
+            "hostname_address": self.hostname_address.hex(),
+            "own_address": self.own_address,
             "container": self.container,
             "chose_egress": self.chose_egress,
         }
@@ -136,6 +148,9 @@ class ProgramEntry:
         entry = cls(number, identity, options, tuple(document["argv"]), document["pid"], True, document["since"])
         entry.worker, entry.device = document["worker"], document["device"]
         entry.fenced, entry.hostname = document.get("fenced", ""), document.get("hostname")
+        entry.instance_address = bytes.fromhex(document.get("instance_address", ""))
+        entry.hostname_address = bytes.fromhex(document.get("hostname_address", ""))
+        entry.own_address = document.get("own_address", "")
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
         entry.places = [PublishedSocket(*place) for place in document["places"]]
@@ -231,6 +246,7 @@ class Registry:
         pid: int,
         hosts: Table | None = None,
         given: Identity | None = None,
+        is_instance_address: Callable[[bytes], bool] = lambda address: False,
     ) -> ProgramEntry:
         """Reserve an identity (`given`, if any) for a new program, or raise Refusal. `hosts` is set in a cluster."""
         if uid not in self._unlimited:
@@ -240,7 +256,7 @@ class Registry:
                     f"user {uid} has {count} programs under this switch, which is the limit: stop some, or start "
                     "the switch with a higher --per-user"
                 )
-        live = self._claims_to_respect(request, hosts)
+        live = self._claims_to_respect(request, hosts, is_instance_address)
         reserved = resolver_address(self.network)
         if request.ip is not None and unpack(request.ip) == reserved:
             raise Refusal(f"{reserved} is the address of AppSwitch's resolver: choose another --ip")
@@ -254,6 +270,7 @@ class Registry:
             network=self.network,
             seed=f"{uid}:{pid}:{number}".encode(),
             shared=self._shared,
+            is_instance_address=is_instance_address,
         )
         _check_application(identity, (entry.identity for entry in self._holding()))
         if request.hostname is not None:
@@ -283,7 +300,9 @@ class Registry:
         known_gateways = gateways.gateways(hosts.records, host_name)
         return tuple(publication.claim(item, known_gateways, existing) for item in entry.publications(host_name))
 
-    def _claims_to_respect(self, request: ProgramRequest, hosts: Table | None) -> dict[bytes, list[Claim]]:
+    def _claims_to_respect(
+        self, request: ProgramRequest, hosts: Table | None, is_instance_address: Callable[[bytes], bool]
+    ) -> dict[bytes, list[Claim]]:
         """Return the claims that the request must respect, by virtual IP. The address of its name comes last."""
         live: dict[bytes, list[Claim]] = {}
         for entry in self.entries.values():
@@ -296,7 +315,8 @@ class Registry:
         while request.name is not None and is_taken:  # collect every address that `assign` may try
             vip = derived_vip(request.name, self.network, attempt)
             relevant.add(vip)
-            is_taken = any(claim.name != request.name for claim in [*live.get(vip, ()), *hosts.claims(vip)])
+            claims = [*live.get(vip, ()), *hosts.claims(vip)]
+            is_taken = is_instance_address(vip) or any(claim.name != request.name for claim in claims)
             attempt += 1
         current_vip = hosts.vip_of(request.name) if request.name is not None else None
         for vip in [*relevant, *([] if current_vip is None else [current_vip])]:

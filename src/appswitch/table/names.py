@@ -20,6 +20,7 @@ from appswitch.model.policy.groups import check
 from appswitch.model.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.states import OPEN
+from appswitch.table import instances
 from appswitch.table.store import Table
 
 
@@ -31,11 +32,11 @@ class TableDirectory:
 
     def addresses(self, name: str) -> list[str] | None:
         vip = self._table.vip_of(name)
-        return None if vip is None else [unpack(vip)]
+        return None if vip is None else [unpack(instances.address_of(self._table, name, vip))]
 
     def names(self, address: str) -> list[str]:
         try:
-            return self._table.names_of(vip_behind(pack(address))) or []
+            return instances.names_at(self._table, vip_behind(pack(address)))
         except ValueError:
             return []
 
@@ -45,6 +46,12 @@ class TableDirectory:
             return False
         rows, _ = self._table.lookup(vip, port, protocol)
         return any(row.state in OPEN and not row.own_only for row in rows)
+
+    def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
+        if (vip := self._table.vip_of(name)) is None:
+            return {}
+        listed = instances.listing(self._table, name, vip, service)
+        return {target: unpack(address) for target, address in listed.items()}
 
 
 class Match(NamedTuple):

@@ -6,6 +6,7 @@ from appswitch.model.address import is_v4
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.routing.redirect import Redirect, ToHost, ToInstance, destination_for
+from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.table import instances
 from appswitch.table.store import Table
 
@@ -60,3 +61,9 @@ def server_address(table: Table, client: Identity, address: bytes) -> bytes:
     if table.names_of(address) is None and table.host_addresses.at(address, limit=1):
         return destination_for(client.vip, address)
     return address
+
+
+def service_name(table: Table, client: Identity, address: bytes) -> str | None:
+    """Return the name of the service at a destination, for the record of a flow that has reached no instance."""
+    vip, _ = vip_and_destination(client, address)
+    return next(iter(table.names_of(vip) or [each.name for each in instances.at(table, vip)]), None)

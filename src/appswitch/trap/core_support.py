@@ -203,8 +203,9 @@ def continue_remote(
     with Attempt(worker, program, call, view(old)) as attempt, closing(_socket.socket(fileno=new)) as sock:
         attempt.examine()
         attempt.started_remote = sock, unsent
-        if translation is not None:
+        if translation is not None or reach.is_redirected:
             attempt.cluster_ip = given
+        if translation is not None:
             attempt.fallbacks = cluster_ip.later_choices(translation, given, partial(worker.decide, program))
         connect.try_instances(attempt, reach, rows, note)
 

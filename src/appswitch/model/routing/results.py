@@ -59,7 +59,7 @@ class Direct(GoOutside):
 
 @dataclass(frozen=True, slots=True)
 class DirectUnlessServed(Direct):
-    """A `Direct` to a host at which the client's application may just have opened the port. That host is asked first."""
+    """A `Direct` to a host where the client's application may just have opened the port. It is asked first."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,6 +15,7 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Iterable, Mapping
+from contextlib import suppress
 from ipaddress import ip_address
 from typing import Any
 
@@ -33,7 +34,7 @@ from appswitch.switch.policy.cut_sockets import Address
 from appswitch.switch.policy.cut_verdict import PeerCandidate
 from appswitch.switch.queries.view import View
 from appswitch.switch.registry import ProgramEntry
-from appswitch.table import gateways
+from appswitch.table import gateways, redirects
 from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, REMOTE, End
 from appswitch.table.outside_names import OutsideNames
 from appswitch.table.store import Table
@@ -94,8 +95,15 @@ class PeerResolver:
         self._load_programs({host for real_peer in real_peers for host in self._hosts_at.get(real_peer[0], ())})
 
     def connection_key(self, end: End) -> ConnectionKey:
-        client, server = (end.peer, end.local) if end.server else (end.local, end.peer)
+        client, server = (end.peer, end.local) if end.server else (end.local, self._peer_of(end))
         return self._vip_for(end, server[0]), client, server
+
+    def _peer_of(self, end: End) -> Address:
+        """Return the peer's address as the peer itself sees it, which differs if the client was redirected."""
+        if end.server or end.kind == EGRESS or self._open_sockets.get(end.cookie) in self._egress_gateways:
+            return end.peer
+        address, port = end.peer
+        return redirects.server_address(self._table, self._entries[end.program].identity, address), port
 
     def _vip_for(self, end: End, address: bytes) -> bytes:
         """Return the virtual IP that `address` means to the end's program. Loopback means its own."""
@@ -118,7 +126,7 @@ class PeerResolver:
 
     def _by_virtual_ip(self, end: End, real_peer: Address | None, thorough: bool) -> list[PeerCandidate]:
         """Return the possible peers of a connection that does not use a container engine's address."""
-        vip = self._vip_for(end, end.peer[0])
+        vip = self._vip_for(end, self._peer_of(end)[0])
         is_remote_client = end.kind == REMOTE and not end.server
         if end.kind in (INGRESS, EGRESS) or (is_remote_client and real_peer in self._egress_gateways):
             return self._outside(end)
@@ -198,8 +206,16 @@ class PeerResolver:
             for row in self._ask([host], ListPrograms(connections=True)).get(host, ()):
                 match row:
                     case {"program": int(number), "local": str(local), "peer": str(peer), "side": side}:
-                        owners[local, peer, side == "server"].add(number)
-        return self._remote_ends[host][show(*end.peer), show(*end.local), not end.server]
+                        owners[local, self._without_instance(peer), side == "server"].add(number)
+        return self._remote_ends[host][show(*self._peer_of(end)), show(*end.local), not end.server]
+
+    def _without_instance(self, endpoint: str) -> str:
+        """Return another host's ADDRESS:PORT with the virtual IP in place of an instance address."""
+        address, _, port = endpoint.rpartition(":")
+        with suppress(ValueError):
+            if (instance := redirects.to_instance(self._table, pack(address.strip("[]")))) is not None:
+                return show(instance.destination, int(port))
+        return endpoint
 
     def _listeners(self, host: str, end: End, vip: bytes, real_peer: Address | None) -> list[Service]:
         """Return the services on `host` that a client's end may have connected to."""

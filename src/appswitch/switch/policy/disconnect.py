@@ -17,6 +17,7 @@ from appswitch.model.containers.engine_tags import isolation_reason
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.switch.policy import cut_sockets
 from appswitch.switch.queries.view import View
+from appswitch.table import redirects
 from appswitch.table.ends import EGRESS, INGRESS, End
 from appswitch.table.store import Table
 from appswitch.trap.program import cookie_of
@@ -51,8 +52,9 @@ def _is_lost(table: Table, own: Identity, end: End, removed: Collection[bytes]) 
         return False  # the engine's network carries it, or it stays inside the sandbox
     if end.local[0] in removed:
         return True
-    peer_tags = [sandbox.tags for sandbox in table.sandboxes.under(vip_behind(end.peer[0]))]
-    if not peer_tags and table.names_of(vip_behind(end.peer[0])) is None:
+    peer = vip_behind(redirects.server_address(table, own, end.peer[0]))
+    peer_tags = [sandbox.tags for sandbox in table.sandboxes.under(peer)]
+    if not peer_tags and table.names_of(peer) is None:
         return False  # an address on a network that the sandbox is still attached to
     pairs = [(tags, own.tags) if end.server else (own.tags, tags) for tags in peer_tags or [()]]
     return all(isolation_reason(*pair) is not None for pair in pairs)

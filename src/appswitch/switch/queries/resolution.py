@@ -32,6 +32,7 @@ from appswitch.switch.policy import users
 from appswitch.switch.queries import outside_resolution
 from appswitch.switch.queries.view import Row, View, format_endpoint
 from appswitch.switch.registry import ProgramEntry
+from appswitch.table import instances, redirects
 from appswitch.table.names import matches, reserved
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
@@ -62,6 +63,9 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
         rows = [_port_row(number) | _describe(view, decision, client, entry) for number, decision in decisions]
         result = {"name": target[0], "reserved_for": None, "vip": None}
         return result | {"client": _client_row(client, entry), "ports": rows}
+    address = vip if name is None else instances.address_of(table, name, vip)
+    if (instance := redirects.to_instance(table, address)) is not None:
+        vip = instance.vip
     services = table.under(vip_and_destination(client, vip)[0])
     ports = [port] if port else sorted({row.port for row in services if row.proto == TCP})
     if name is None and table.names_of(vip_behind(vip)) is None:
@@ -69,7 +73,7 @@ def resolution(view: View, table: Table, live: list[Service], request: ResolveTa
     if name is None and not ports and reservation is None:
         raise SwitchError(f"no service has the address {unpack(vip)}: add a port to see where a connection would go")
     cookies = {row.cookie for row in live}
-    addresses = [LOOPBACK4, LOOPBACK6] if name == "localhost" else [vip]
+    addresses = [LOOPBACK4, LOOPBACK6] if name == "localhost" else [address]
 
     def resolve_port(number: int) -> Row:
         """Return the most useful answer, because a client tries each address of a name."""

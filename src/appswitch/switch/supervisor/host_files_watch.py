@@ -92,7 +92,7 @@ def _remount(entries: Iterable[ProgramEntry], resolv_conf: str, scratch_dir: str
     programs = _by_network(entries)
     text, file_ids, hostname = host_files.read_hosts(), host_files.file_ids(), socket.gethostname()
     for pid, entry in _namespaces(programs):
-        hosts = host_files.hosts(text, entry.hostname or hostname, unpack(entry.identity.vip))
+        hosts = host_files.hosts(text, entry.hostname or hostname, entry.own_address or unpack(entry.identity.vip))
         child = os.fork()  # a process cannot leave a user namespace that it has entered
         if child == 0:
             try:

@@ -260,6 +260,8 @@ def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision
     if type(decision) is not Reach:
         attempt.worker.flows.audit_decision(decision, attempt.program.number, (destination, port))
     if isinstance(decision, Reach):
+        if decision.is_redirected and attempt.cluster_ip is None:
+            attempt.cluster_ip = destination, port
         _connect_to_service(attempt, decision, port)
     elif isinstance(decision, ByGateway):
         attempt.cluster_ip = None  # the gateway gets the address that the program sees

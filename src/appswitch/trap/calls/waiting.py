@@ -14,7 +14,7 @@ from appswitch.model.containers.sandbox import direct_source
 from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Refuse
-from appswitch.table import names
+from appswitch.table import instances, names, redirects
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.attempt import Attempt
 from appswitch.trap.waiting_calls import deadline_of
@@ -27,7 +27,7 @@ def wait_target(worker: Worker, program: TrappedProgram, destination: bytes, por
         if destination == vip and awaited_port in (0, port):
             actual_vip = _vip_of(worker, program, name)
             if actual_vip is not None and is_v4(actual_vip) == is_v4(destination):
-                return actual_vip
+                return instances.address_of(worker.table, program.options.linked(name), actual_vip)
     return destination
 
 
@@ -80,6 +80,8 @@ def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:
     identity = attempt.program.identity
     vip, _ = vip_and_destination(identity, destination)
     is_own_vip = vip == identity.vip
+    if (instance := redirects.to_instance(attempt.worker.table, destination)) is not None:
+        vip = instance.vip
     if (engine := attempt.program.engine) is not None:
         # The engine's resolver may have returned the address of a container (sandbox) that is not listening yet.
         sandboxes = attempt.worker.table.sandboxes

@@ -102,6 +102,7 @@ class _FallbackConnect(DetachedConnect):
 
     def _connect_to_service(self, reach: Reach, _routed_port: int) -> None:
         worker, port = self.worker, self.end.peer[1]
+        self._note = self._note._replace(server=reach.destination) if reach.is_redirected else self._note
         rows = worker.balancer.order(reach, self.program)
         worker.balancer.count(rows)
         if any(not row.remote and "sandbox" in (worker.table.program(row.program) or ()) for row in rows):

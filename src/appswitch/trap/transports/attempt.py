@@ -24,10 +24,10 @@ from appswitch.linux.view import release, view
 from appswitch.model.address import ANY, LOOPBACK4, LOOPBACK6, is_any, is_link_local6, is_loopback, pack, unpack
 from appswitch.model.flow import Flow
 from appswitch.model.routing.cluster_ip import Address, Choice
-from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer.handoff import Note
+from appswitch.table import redirects
 from appswitch.table.ends import BOUND, SHARES_PORT, TCP, End, Options
 from appswitch.trap import bound_ports
 from appswitch.trap.epolls import release_items
@@ -54,7 +54,7 @@ class Attempt:
 
     reach: Reach  # the routing decision, if it leads to a service
     row: Service | None = None  # the chosen instance on this host
-    cluster_ip: Address | None = None  # the address that the program gave, if the attempt goes to one of its endpoints
+    cluster_ip: Address | None = None  # the address that the program gave, if that is a ClusterIP or is redirected
     fallbacks: Iterator[Choice] = iter(())  # the ClusterIP's other endpoints
 
     def __init__(self, worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
@@ -293,8 +293,7 @@ class Attempt:
 
 
 def flow_of(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> Flow:
-    vip, _ = vip_and_destination(program.identity, destination)
-    name = next(iter(worker.table.names_of(vip) or ()), None)
+    name = redirects.service_name(worker.table, program.identity, destination)
     return Flow(program.identity.label, program.number, name, unpack(destination), port, IPPROTO_TCP)
 
 

@@ -174,7 +174,8 @@ def resumed(
     """Return a dialer for a connect to the first of `rows` that the compiled core has started."""
     party = worker.table.policy.access().party(program.identity)
     if translation is None:
-        dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, end.peer, party.tags, party)
+        server = reach.destination, end.peer[1]
+        dialer = RemoteConnect(worker.hosts, worker.counters, end.family, rows, end.local, server, party.tags, party)
     else:
         translate, first = translation
         targets = dict.fromkeys(rows, (reach.destination, translate.service.endpoints[first][1]))
