@@ -306,6 +306,7 @@ class StartRouter(Message, op="start_router"):
     starting: bool
     rejoin: bool
     membership_path: str  # the file in which `membership` is saved
+    failover_grace: float = 0.0  # the setting in seconds, or 0 if it is off
 
 
 class Join(Message, op="join"):

@@ -15,7 +15,6 @@ from __future__ import annotations
 
 import ipaddress
 import math
-import re
 import struct
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
@@ -26,10 +25,9 @@ from typing import Any, Protocol
 
 from appswitch.dns import message as dns
 from appswitch.dns import ports
-from appswitch.model.instance_address import LIST_LABEL
+from appswitch.model.instance_address import LIST_LABEL, listed_name
 
 _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
-_LIST_NAME = re.compile(rf"(?:(?:_[^.]+\.)?_(?:tcp|udp)\.|\d+-\d+-\d+-\d+\.)?{LIST_LABEL}\.(.+)")
 TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long
 BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
@@ -218,12 +216,11 @@ def _look_up_name(
     """Return the answer for a name without our domain, or None if it is unknown. `zone` is None for a bare name."""
     if (name := _dotted_name(labels)) is None:
         return None
-    # This comes first, so that no program can take the list's name from the name's owner.
+    if (addresses := directory.addresses(name)) is not None:
+        return _existing_name(query, _address_records(addresses), zone or labels)
     if (listed := listed_name(name)) is not None and directory.addresses(listed) is not None:
         owner = labels[-(listed.count(".") + 1) :]
         return _look_up_instances(query, name.split(".")[: -len(owner) - 1], listed, directory, domain, zone or owner)
-    if (addresses := directory.addresses(name)) is not None:
-        return _existing_name(query, _address_records(addresses), zone or labels)
     # An SRV name begins with one or two labels, `_tcp` or `_http._tcp`, before the program's name.
     prefix_size = next((size for size in (1, 2) if size < len(labels) and labels[size - 1].lower() in _PROTOCOLS), 0)
     base = name.split(".", prefix_size)[-1]
@@ -256,12 +253,6 @@ def _look_up_service(
         return _LocalAnswer(dns.NXDOMAIN, (), zone)
     # One virtual IP stands for all instances. The instance is chosen at connect().
     return _service_answer(query, port, {name: addresses}, domain, zone)
-
-
-def listed_name(name: str) -> str | None:
-    """Return `web` for `instances.web` and for the SRV and instance names below that, and None for any other name."""
-    match = _LIST_NAME.fullmatch(name)
-    return match[1] if match else None
 
 
 def _look_up_instances(

@@ -12,7 +12,7 @@ import logging
 import os
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
-from functools import cache
+from functools import cache, partial
 
 from appswitch.kernel import layout, routes
 from appswitch.kernel.directory import Backend, Instance
@@ -30,10 +30,14 @@ from appswitch.model.routing.results import Decision, Reach
 from appswitch.model.routing.route import Caller
 from appswitch.model.service import KERNEL_LISTENER, TCP, Service
 from appswitch.peer.egress_gateways import EgressGateways
+from appswitch.table.instances import at as instances_at
 from appswitch.table.routes import Routes
 from appswitch.table.store import Table
 
 log = logging.getLogger("appswitch.compiler")
+
+#: The key in `HookedProgram.written` of the routes to other hosts' real addresses.
+_HOST_PORTS = b"hosts"
 
 
 @dataclass(slots=True)
@@ -63,6 +67,8 @@ class RouteMaps:
         #: A number for each virtual IP that changes whenever its rows (its listeners) in the table do.
         self._generations: dict[bytes, int] = {}
         self._vips: dict[Instance, bytes] = {}  # the virtual IP of each listener that has a gate
+        #: The addresses of each virtual IP's single programs. Their routes change with those of the virtual IP.
+        self._instance_addresses: dict[bytes, set[bytes]] = {}
         self._backends: Mapping[Instance, Backend] = {}
 
     def read_host_routes(self) -> bool:
@@ -81,13 +87,15 @@ class RouteMaps:
         before, self._generations = self._generations, self._table.address_generations(client_vips)
         changed = {vip for vip, _ in before.items() ^ self._generations.items()}
         changed |= {self._vips.pop(instance) for instance in moved if instance in self._vips}
+        changed |= self._update_instance_addresses(changed)
         access, instances = self._table.policy.access(), cache(self._instances)
         for client in self.by_number.values():
             inputs = access, client.identity, client.egress, self._host_networks
             try:
                 if client.map is not None and inputs == client.inputs:
+                    self._write(client, client.map, _HOST_PORTS, self._host_routes(client, instances))
                     for vip in changed:
-                        self._write(client, client.map, vip, self._routes(client, vip, instances(vip)))
+                        self._write(client, client.map, vip, self._routes(client, vip, instances))
                 elif changed or inputs != client.inputs:
                     client.inputs = inputs
                     self._replace(client, instances)
@@ -97,6 +105,16 @@ class RouteMaps:
                     log.error("all connects of %s fail: its routes do not fit (%s)", client.identity.label, error)
                 client.overflowed = True
         self._vips = {instance: vip for instance, vip in self._vips.items() if vip in self._generations}
+
+    def _update_instance_addresses(self, vips: set[bytes]) -> set[bytes]:
+        """Read the instance addresses of these virtual IPs again. Return both the former and the present ones."""
+        affected: set[bytes] = set()
+        for vip in vips:
+            addresses = {address for each in self._table.instances.at(vip) for address in each.addresses}
+            affected |= addresses | self._instance_addresses.pop(vip, set())
+            if addresses:
+                self._instance_addresses[vip] = addresses
+        return affected
 
     def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
         caller = Caller(client.identity, client.egress)
@@ -126,17 +144,26 @@ class RouteMaps:
         self._vips |= {(row.host, row.instance): vip for row in rows if row.transport == KERNEL_LISTENER}
         return rows
 
-    def _routes(self, client: HookedProgram, vip: bytes, rows: list[Service]) -> routes.RouteEntries:
+    def _routes(
+        self, client: HookedProgram, vip: bytes, instances: Callable[[bytes], list[Service]]
+    ) -> routes.RouteEntries:
         self._heartbeat()
+        if found := instances_at(self._table, vip):
+            if vip != found[0].hostname_address:
+                return routes.for_instance_address(vip)
+            return self._service_routes(client, vip, found[0].vip, instances(found[0].vip), claimed=True)
+        rows = instances(vip)
         claimed = self._table.names_of(vip) is not None
         if not claimed and self._table.reservations.at(vip) is not None and vip != client.identity.vip:
             return routes.for_reserved_address(vip)
         if not (claimed or rows):
             return routes.for_engine_address(vip) if self._table.sandboxes.at(vip, None) else {}
+        return self._service_routes(client, vip, vip, rows, claimed=claimed)
 
-        def gate_id(row: Service) -> int | None:
-            backend = self._backends.get((row.host, row.instance))
-            return backend and backend.id
+    def _service_routes(
+        self, client: HookedProgram, address: bytes, vip: bytes, rows: list[Service], *, claimed: bool
+    ) -> routes.RouteEntries:
+        """Return the routes for `address`, which is the virtual IP of `rows` or the address of one of its hostnames."""
 
         def decide(destination: bytes, port: int) -> Decision:
             decision = self.decide(client, destination, port)
@@ -145,8 +172,23 @@ class RouteMaps:
                 return replace(decision, instances=own_instances or decision.instances)
             return decision
 
-        is_remote = not self._table.own_claims(vip)
-        return routes.for_virtual_ip(client.identity, vip, rows, decide, gate_id, claimed=claimed, is_remote=is_remote)
+        is_remote = any(claim.host for claim in self._table.claims(vip))
+        return routes.for_virtual_ip(
+            client.identity, address, rows, decide, self._gate_id, claimed=claimed, is_remote=is_remote
+        )
+
+    def _host_routes(self, client: HookedProgram, instances: Callable[[bytes], list[Service]]) -> routes.RouteEntries:
+        """Return the routes to the client's application at the real addresses of its other hosts."""
+        endpoints = set()
+        for row in instances(client.identity.vip):
+            if row.remote and (host := self._table.host_addresses.get("", row.host)) is not None:
+                unclaimed = (address for address in host.addresses if address not in self._generations)
+                endpoints |= {(address, row.port) for address in unclaimed}
+        return routes.for_host_ports(client.identity, endpoints, partial(self.decide, client), self._gate_id)
+
+    def _gate_id(self, row: Service) -> int | None:
+        backend = self._backends.get((row.host, row.instance))
+        return backend and backend.id
 
     def _write(self, client: HookedProgram, map_: BpfMap, vip: bytes, wanted: routes.RouteEntries) -> None:
         """Write a virtual IP's routes. Additions precede deletions, so a service never looks like the outside."""
@@ -170,8 +212,9 @@ class RouteMaps:
             client.identity, access, self._virtual, self._host_networks, egress=client.egress
         )
         self._write(client, new_map, b"", others)  # these routes belong to no virtual IP
-        for vip in self._generations:
-            self._write(client, new_map, vip, self._routes(client, vip, instances(vip)))
+        for vip in set(self._generations).union(*self._instance_addresses.values()):
+            self._write(client, new_map, vip, self._routes(client, vip, instances))
+        self._write(client, new_map, _HOST_PORTS, self._host_routes(client, instances))
         self._hooks.programs.put(U32.pack(client.number), U32.pack(new_map.fd))
         self._installed.add(client.number)
         client.overflowed = False

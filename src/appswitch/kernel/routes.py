@@ -18,6 +18,7 @@ from appswitch.model.policy.party import outsider
 from appswitch.model.policy.rules import ALLOW, DENY, EVERYBODY
 from appswitch.model.policy.verdict import Access
 from appswitch.model.routing import balance
+from appswitch.model.routing.cluster_ip import found_service
 from appswitch.model.routing.results import Decision, Deny, Reach, Refuse
 from appswitch.model.service import TCP, Service
 
@@ -55,7 +56,7 @@ def for_virtual_ip(
 ) -> RouteEntries:
     """Return the routes to the listeners (`rows`) of a virtual IP.
 
-    `claimed` means that a program has the IP, and `is_remote` that no program of this host does.
+    `claimed` means that a program has the IP, and `is_remote` that one on another host does.
     """
     forms = [vip, ULA + vip[len(MAPPED) :]] if is_v4(vip) else [vip]  # an IPv4 virtual IP also has an IPv6 alias
     other_ports = layout.plain_route(layout.REFUSE_UNLESS_NEW) if is_remote else _REFUSED
@@ -63,6 +64,8 @@ def for_virtual_ip(
     if vip == client.vip and is_v4(vip):
         forms.append(OWN_LINK)
         entries[key(OWN_LINK)] = _REFUSED
+    if vip == client.vip and is_remote:
+        entries |= {key(address): other_ports for address in (OTHER_LOOPBACK, LOOPBACK6)}
     for port in {row.port for row in rows}:
         loopbacks: set[bytes] = set()
         if vip == client.vip:
@@ -71,6 +74,22 @@ def for_virtual_ip(
         for address in (*forms, *loopbacks):
             entries[key(address, port)] = _route(client, decide(address, port), gate_id)
     return entries
+
+
+def for_instance_address(address: bytes) -> RouteEntries:
+    """Return the routes for the address of one program. Those are many and rarely used, so a worker handles them."""
+    return {key(address): _WORKER, key(ULA + address[len(MAPPED) :]): _WORKER}
+
+
+def for_host_ports(
+    client: Identity,
+    endpoints: Iterable[tuple[bytes, int]],
+    decide: Callable[[bytes, int], Decision],
+    gate_id: GateLookup,
+) -> RouteEntries:
+    """Return the routes for those of other hosts' real addresses and ports that lead to the client's application."""
+    decisions = {key(*endpoint): decide(*endpoint) for endpoint in endpoints}
+    return {at: _route(client, decision, gate_id) for at, decision in decisions.items() if found_service(decision)}
 
 
 def for_engine_address(address: bytes) -> RouteEntries:

@@ -9,7 +9,7 @@ import errno
 import os
 import socket
 import struct
-from collections.abc import Iterator
+from collections.abc import Container, Iterator
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -42,8 +42,12 @@ _UNIX_INODE, _UNIX_COOKIE, _UNIX_QUEUE = slice(4, 8), slice(8, 16), slice(20, 24
 #: Fields of struct inet_diag_msg, which starts with the family and the state. The inode is 0 without an owner.
 _PORT, _PEER_PORT, _PEER_ADDRESS, _INTERFACE = slice(4, 6), slice(6, 8), slice(24, 40), slice(40, 44)
 _ADDRESS = slice(8, 24)
+_RETRANSMITS = 3
 _COOKIE, _UNREAD, _UNSENT, _UID, _INODE = slice(44, 52), slice(56, 60), slice(60, 64), slice(64, 68), slice(68, 72)
 _UNIX_ANSWER_SIZE, _INET_ANSWER_SIZE = 16, 72
+#: INET_DIAG_INFO, the attribute with a struct tcp_info, and its field tcpi_last_ack_recv.
+_DIAG_INFO = 2
+_LAST_ACK_MS = slice(56, 60)
 
 
 def open_socket() -> socket.socket:
@@ -132,6 +136,35 @@ def tcp_open_to(netlink: socket.socket) -> dict[int, tuple[int, tuple[bytes, int
     """Map the inode of each open TCP connection to its cookie and its peer's address (as IPv6) and port."""
     bodies = _open_tcp_sockets(netlink, _ALL_STATES & ~LISTEN)
     return {_number(body, _INODE): (_number(body, _COOKIE), _peer(body)) for body in bodies}
+
+
+def servers(netlink: socket.socket, protocol: int) -> set[tuple[bytes, int]]:
+    """Return the address (as IPv6) and port of each TCP listener, or of each UDP socket that is not connected."""
+    bodies = _inet_sockets(netlink, protocol, LISTEN if protocol == socket.IPPROTO_TCP else _CLOSE)
+    return {(_address(body, _ADDRESS), int.from_bytes(body[_PORT])) for body in bodies}
+
+
+class StalledSocket(NamedTuple):
+    """A TCP socket with unacknowledged data. `silence` has the seconds since it last got an acknowledgement."""
+
+    cookie: int
+    inode: int
+    peer: tuple[bytes, int]
+    silence: float
+
+
+def tcp_stalled(peers: Container[bytes]) -> list[StalledSocket]:
+    """Return this namespace's open sockets to these addresses (as IPv6) whose retransmission or probe is unanswered."""
+    with open_socket() as netlink:
+        states = _ALL_STATES & ~(LISTEN | _TIME_WAIT)
+        bodies = _inet_sockets(netlink, socket.IPPROTO_TCP, states, extensions=1 << _DIAG_INFO - 1)
+    stalled = []
+    for body in bodies:
+        if body[_RETRANSMITS] and any(body[_UNSENT]) and any(body[_INODE]) and _peer(body)[0] in peers:
+            info = frames.attributes(body, _INET_ANSWER_SIZE).get(_DIAG_INFO, b"")
+            silence = _number(info, _LAST_ACK_MS) / 1000
+            stalled.append(StalledSocket(_number(body, _COOKIE), _number(body, _INODE), _peer(body), silence))
+    return stalled
 
 
 def _peer(body: bytes) -> tuple[bytes, int]:
@@ -244,12 +277,14 @@ def _open_tcp_sockets(netlink: socket.socket, states: int, port: int = 0) -> lis
 
 
 def _inet_sockets(
-    netlink: socket.socket, protocol: int, states: int, attributes: bytes = b"", *, port: int = 0
+    netlink: socket.socket, protocol: int, states: int, attributes: bytes = b"", *, port: int = 0, extensions: int = 0
 ) -> list[bytes]:
     """List the sockets of both families. With a local `port`, the kernel omits most of those that have another."""
     bodies = []
     for family in (socket.AF_INET, socket.AF_INET6):
-        request = _INET_REQUEST.pack(family, protocol, 0, 0, states, port.to_bytes(2, "big") + bytes(38) + _ANY_COOKIE)
+        request = _INET_REQUEST.pack(
+            family, protocol, extensions, 0, states, port.to_bytes(2, "big") + bytes(38) + _ANY_COOKIE
+        )
         bodies += _dump(netlink, request + attributes)
     return bodies
 

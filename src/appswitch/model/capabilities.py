@@ -16,7 +16,7 @@ RESTART_CALLS = "restart-calls"
 INSTANCES = "instances"
 _ADDED_IN_0_3 = ("settings", "apps", "generators", OWNERS)
 _ADDED_IN_0_4 = ("focus", HOST_PORTS, KERNEL_BIND, RESERVATIONS, FLEETS, ALLOW_LISTS, DOMAINS)
-CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, RESTART_CALLS)
+CURRENT = (*ADDED_IN_0_2, *_ADDED_IN_0_3, *_ADDED_IN_0_4, RESTART_CALLS, INSTANCES)
 
 
 def of_host(announcement: object) -> frozenset[str]:

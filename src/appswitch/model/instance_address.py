@@ -7,6 +7,7 @@ program's connections still come from it. Both are hashes, so a program that res
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable
 from ipaddress import IPv4Network
@@ -18,6 +19,7 @@ from appswitch.model.virtual_ip import derived_vip
 
 #: The DNS label before a name that lists its instances, as in `instances.web`.
 LIST_LABEL = "instances"
+_LIST_NAME = re.compile(rf"(?:(?:_[^.]+\.)?_(?:tcp|udp)\.|\d+-\d+-\d+-\d+\.)?{LIST_LABEL}\.(.+)")
 #: The number of hashes that are tried for one address. It limits the instances of a name on one host that get one.
 MAX_ATTEMPTS = 4096
 
@@ -129,3 +131,9 @@ def dns_names(
 def generated_name(name: str, address: bytes) -> str:
     """Return a name such as `100-70-1-2.instances.web`."""
     return f"{unpack(address).replace('.', '-')}.{LIST_LABEL}.{name}"
+
+
+def listed_name(name: str) -> str | None:
+    """Return `web` for `instances.web` and for the SRV and instance names below that, and None for any other name."""
+    match = _LIST_NAME.fullmatch(name)
+    return match[1] if match else None

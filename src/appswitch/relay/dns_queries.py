@@ -21,13 +21,13 @@ from appswitch.dns.answers import (
     WithAliases,
     WithExpectedNames,
     end_search,
-    listed_name,
 )
 from appswitch.dns.forward import OnAnswer, Stats
 from appswitch.linux.timers import Timers
 from appswitch.model.address import ANY, pack, unpack
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, vip_behind
+from appswitch.model.instance_address import listed_name
 from appswitch.relay.dns_filter import DnsFilter
 from appswitch.relay.dns_grants import DnsGrants, is_trusted, needs_grant
 from appswitch.relay.dns_recording import DnsRecording
@@ -101,7 +101,8 @@ class _WithReservedNames:
         if listed := self.known.instances(name, service):
             return listed
         # After an empty answer, a resolver would go on to the host's search domains.
-        return {name: address for address in _reserved_addresses(self.table, self.asker, name) or ()}
+        reserved = _reserved_addresses(self.table, self.asker, name)
+        return {name: reserved[0]} if reserved else {}
 
 
 def _reserved_addresses(table: Table, asker: RelayProgram | None, name: str) -> list[str] | None:

@@ -379,7 +379,7 @@ class Table:
         self.trust.put(None, {})
         self.reservations.write(dict.fromkeys(self.reservations.all()))
         self.records.apply("", {name: None for name in self.records.of_host("") if name[0] == NOTICES})
-        for kind in RECORD_KINDS:
+        for kind in (*RECORD_KINDS, HOST_ADDRESSES):
             if self.records.get(kind, "") is not None:
                 self.records.put(kind, "", None)
 

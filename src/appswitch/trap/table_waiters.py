@@ -6,32 +6,34 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
+from appswitch.linux.timers import Timer
 from appswitch.table.store import Table
 from appswitch.trap.events import Events
 
 log = logging.getLogger("appswitch.worker")
 
+#: Seconds between polls. When a change is on its way, the interval starts at the minimum, and doubles each time.
 _POLL_INTERVAL = 0.05
+_MIN_POLL_INTERVAL = 0.001
 
 Recheck = Callable[[], bool]  # reads the table again, and returns whether the connect keeps waiting
 Key = tuple[int, bytes, int]  # thread, virtual IP and port
 
 #: The maximum number of entries in each dictionary. Interrupted calls may never remove theirs.
 _MAX_ENTRIES = 1024
-#: Seconds for which connects do not wait again for a port that did not appear.
-_NEGATIVE_CACHE_TIME = 10.0
 
 
 class TableWaiters:
     """The connects that wait for the table. `held` has their sockaddr by socket cookie, even after a signal."""
 
     def __init__(self, events: Events, table: Table) -> None:
-        self._events, self._table = events, table
+        self._table = table
+        self._timer = Timer(events, self._poll)
+        self._interval = _POLL_INTERVAL
         self._checks: list[Recheck] = []
         self._seen_version = -1
         self._armed = False
         self._deadlines: dict[Key, float] = {}
-        self._port_deadlines: dict[tuple[bytes, int], float] = {}
         self.held: Final[dict[int, bytes]] = {}
 
     def deadline_for_thread(self, key: Key, now: float, seconds: float) -> float:
@@ -41,22 +43,6 @@ class TableWaiters:
             _evict_oldest(self._deadlines)
             deadline = self._deadlines[key] = now + seconds
         return deadline
-
-    def deadline_for_port(self, vip: bytes, port: int, now: float, seconds: float) -> float:
-        """Return until when connects wait for an unknown port. It is rarely renewed, so that refusals stay fast."""
-        deadline = self._port_deadlines.get((vip, port), 0.0)
-        if deadline + _NEGATIVE_CACHE_TIME <= now:
-            _evict_oldest(self._port_deadlines)
-            deadline = self._port_deadlines[vip, port] = now + seconds
-        return deadline
-
-    def reset_port_deadline(self, vip: bytes, port: int) -> None:
-        """Forget a port's deadline because the wait has a result, so that its next listener is waited for too."""
-        self._port_deadlines.pop((vip, port), None)
-
-    def extend_port_deadline(self, vip: bytes, port: int, deadline: float) -> None:
-        """Extend a port's deadline, because its host has confirmed that it has a listener."""
-        self._port_deadlines[vip, port] = deadline
 
     def hold(self, cookie: int, raw: bytes) -> None:
         _evict_oldest(self.held)
@@ -69,6 +55,12 @@ class TableWaiters:
         if not self._armed:
             self._arm()
 
+    def expect_change(self) -> None:
+        """Poll more often for a moment, because another host has sent a row that a connect waits for."""
+        self._interval = _MIN_POLL_INTERVAL
+        self._timer.cancel()
+        self._arm()
+
     def forget(self, cookie: int, key: Key | None = None) -> None:
         """Forget a connect that was answered or restarted. With a `key`, also forget its thread's deadline."""
         self.held.pop(cookie, None)
@@ -78,7 +70,8 @@ class TableWaiters:
     def _arm(self) -> None:
         self._armed = bool(self._checks)
         if self._armed:
-            self._events.call_later(_POLL_INTERVAL, self._poll)
+            self._timer.start(self._interval)
+            self._interval = min(2 * self._interval, _POLL_INTERVAL)
 
     def _poll(self) -> None:
         version = self._table.version()

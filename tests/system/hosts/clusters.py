@@ -31,3 +31,8 @@ def await_members(hosts: list[Host]) -> None:
             lambda host=host: sorted(row["address"] for row in members(host, "alive")) == expected,
             lambda host=host: f"{host!r} to know {expected}: {members(host)}",
         )
+
+
+def await_value(actor, code: str, wanted: object) -> None:
+    """Wait until an actor's expression has this value."""
+    wait_until(lambda: actor(code) == wanted, lambda: f"{code} to be {wanted!r}, not {actor(code)!r}")

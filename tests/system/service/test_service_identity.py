@@ -103,7 +103,7 @@ def test_a_hostname_of_its_own_is_known_to_all(shared: Switch, actor: Start) -> 
     assert [one("gethostname()"), two("gethostname()")] == ["many-1", "many"]
     client = actor()
     for name in ("many-1", "many"):
-        assert {program(f"gethostbyname('{name}')") for program in (one, client)} == {derived("many")}
+        assert {program(f"gethostbyname('{name}')") for program in (one, client)} == {derived(name)}
     alone = actor(options=["--hostname=only-host"])
     alone("greet(listen(80), 'by its hostname')")
     assert client("hear('only-host', 80)") == "by its hostname"

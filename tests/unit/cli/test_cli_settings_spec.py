@@ -44,7 +44,11 @@ def collect(flags, **environ):
 
 def test_settings_are_stored_under_the_released_keys():
     settings = startup.standalone(collect(FLAGS), RunDir("/nonexistent/run"), 1000)
-    assert json.loads(json.dumps(settings.document())) == STATE | {"transport": "auto", "dns_forward": "all"}
+    assert json.loads(json.dumps(settings.document())) == STATE | {
+        "transport": "auto",
+        "dns_forward": "all",
+        "failover_grace": "5s",
+    }
     assert Settings.of(STATE).comparable() == settings.comparable()
 
 

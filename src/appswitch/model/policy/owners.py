@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 from appswitch.model.address import unpack
 from appswitch.model.identity import Tags
+from appswitch.model.instance_address import listed_name
 from appswitch.model.policy.groups import Verdict
 from appswitch.model.policy.party import NO_UID, Party
 from appswitch.model.policy.rules import Selector, glob_match, is_pattern
@@ -145,7 +146,12 @@ class Owners:
         return (user for user in users if isinstance(user, str) and not is_pattern(user))
 
     def _entries_for_name(self, name: str) -> list[Owner]:
+        """Return the entries that cover a name. Unless it has its own, those of `web` cover `instances.web`."""
         name = name.lower()
+        entries = self._entries_matching(name)
+        return self._entries_matching(listed) if not entries and (listed := listed_name(name)) else entries
+
+    def _entries_matching(self, name: str) -> list[Owner]:
         return [*self._exact.get(name, ()), *(entry for pattern, entry in self._patterns if glob_match(name, pattern))]
 
     def _address_refusal(self, party: Party, address: bytes) -> Verdict | None:

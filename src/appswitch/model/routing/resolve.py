@@ -27,6 +27,12 @@ def vip_and_destination(client: Identity, destination: bytes) -> tuple[bytes, by
     return vip_behind(destination), destination
 
 
+def source_address(client: Identity, destination: bytes) -> bytes:
+    """Return the client's address on a connection to a virtual IP or to loopback."""
+    # Linux uses the source 127.0.0.1 for all of 127/8.
+    return loopback_like(destination) if is_loopback(destination) else client.source_for(destination)
+
+
 def resolve(
     client: Identity, destination: bytes, port: int, rows: Sequence[Service], access: Access, *, is_own: bool = False
 ) -> Reach | Refuse | Deny:
@@ -53,9 +59,7 @@ def resolve(
         allowed = balance.usable(allowed)
     allowed_ids = set(map(id, allowed))
     verdicts = [verdict for row, verdict in zip(instances, verdicts, strict=True) if id(row) in allowed_ids]
-    source = visible if is_own_vip else client.source_for(visible)
-    if is_loopback(visible):
-        source = loopback_like(visible)  # Linux uses the source 127.0.0.1 for all of 127/8
+    source = visible if is_own_vip and not is_loopback(visible) else source_address(client, visible)
     kind = Audited if any(verdict.audit for verdict in verdicts) else Reach
     return kind(allowed, visible, source, party, verdicts)
 

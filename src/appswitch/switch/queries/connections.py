@@ -11,6 +11,7 @@ import os
 from collections import defaultdict
 from collections.abc import Callable
 from functools import cache
+from socket import IPPROTO_TCP
 
 from appswitch.kernel import sockets as kernel_sockets
 from appswitch.linux import other_namespace, sock_diag
@@ -19,6 +20,7 @@ from appswitch.model.address import pack, show
 from appswitch.model.identity import Identity
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.switch.queries.view import Row, View, for_each_diag_socket
+from appswitch.table import redirects
 from appswitch.table.ends import EGRESS, HOST_NETWORK_KINDS, INGRESS, KINDS, UNIX, End, read_ends
 from appswitch.table.store import Table
 
@@ -72,17 +74,18 @@ def _live_cookies(view: View, kind: int) -> set[int]:
     return cookies
 
 
-def virtual_endpoint(program: Identity, endpoint: str) -> tuple[bytes, int]:
+def virtual_endpoint(table: Table, program: Identity, endpoint: str) -> tuple[bytes, int]:
     """Return the virtual IP and port that a row's `local` or `peer` means to a program. Loopback means its own."""
     address, _, port = endpoint.rpartition(":")
     vip, _ = vip_and_destination(program, pack(address.strip("[]")))
-    return vip, int(port)
+    redirect = redirects.find(table, program, None, vip, int(port), IPPROTO_TCP)
+    return redirect.vip if redirect else vip, int(port)
 
 
 def connections_with_peer_parts(view: View, table: Table) -> list[Row]:
     """Add `peer_part`: the part with the opposite end if that is local, else the port's only listener, else None."""
     ends, identities = connections(view), {entry.number: entry.identity for entry in view.entries}
-    server_at = cache(lambda program, endpoint: virtual_endpoint(identities[program], endpoint))
+    server_at = cache(lambda program, endpoint: virtual_endpoint(table, identities[program], endpoint))
 
     @cache
     def listener_labels(vip: bytes, port: int) -> set[str | None]:

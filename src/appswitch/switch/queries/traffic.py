@@ -78,7 +78,7 @@ def _local_result(view: View, table: Table, request: GetTraffic) -> Row:
 
     @cache
     def service_at(program: int, peer: str) -> str:
-        vip, port = virtual_endpoint(identities[program], peer)
+        vip, port = virtual_endpoint(table, identities[program], peer)
         names = [row.name for row in table.lookup(vip, port)[0]] or names_of(vip)
         return (names and names[0]) or unpack(vip)
 

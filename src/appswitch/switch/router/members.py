@@ -61,6 +61,11 @@ class Members:
         """Return the other members that are alive."""
         return [member for member in self.node.members() if member.name != self._own_name and member.reachable]
 
+    def gone(self) -> list[Member]:
+        """Return the members that have failed or left, or have not been seen since this router started."""
+        gossiped = self.node.members()
+        return [member for member in gossiped + self._still_absent(gossiped) if not member.reachable]
+
     def addresses(self, members: Iterable[Member]) -> list[Address]:
         """Return the addresses of these members outside any WireGuard tunnel."""
         if secure := self._trust.enforced:

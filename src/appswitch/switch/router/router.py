@@ -37,7 +37,9 @@ from appswitch.gossip.settings import LAN, LOCAL, WAN, NodeSettings
 from appswitch.switch import membership
 from appswitch.switch.member_list import SERF, VERSION
 from appswitch.switch.membership import Membership
+from appswitch.switch.router import native_ports
 from appswitch.switch.router.cluster_keys import ClusterKeys
+from appswitch.switch.router.failover import Failover
 from appswitch.switch.router.host_queries import HostQueries
 from appswitch.switch.router.joining import ClusterJoiner, JoinError, explain_bind_errors
 from appswitch.switch.router.members import Members
@@ -124,6 +126,8 @@ class Router:
         if not self._stopping.is_set():
             self._report_address()
             self._start_tasks(f"{run_dir}/{poke.SOCKET_NAME}")
+            if grace := self._options.failover_grace:
+                self.spawn(Failover(run_dir, self._table, self._members, self._mirror.replica, grace).run())
             self.on_trust_changed(removed_names=[])
             await self._gate.wait()
             self._write_members()
@@ -270,6 +274,7 @@ class Router:
         self._replication.announce()  # the changes that were made while no router ran
         self.spawn(self._poll_members())
         self.spawn(self._purge_hosts())
+        self.spawn(native_ports.keep_published(self._table, lambda: self.here.address))
         if self._options.rejoin or not self._options.must_join:
             self.spawn(self._joiner.reconnect())
         else:

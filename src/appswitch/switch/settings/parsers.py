@@ -15,7 +15,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.dns.resolv_conf import parse_server
 from appswitch.model import tunnel
 from appswitch.model.virtual_ip import DEFAULT_RANGE, check_range
-from appswitch.text import listen_address
+from appswitch.text import duration, listen_address
 from appswitch.text.command_line import either
 from appswitch.text.number import span, whole
 
@@ -82,6 +82,15 @@ def _mode(text: str) -> str | None:
 def _port_range(text: str) -> str | None:
     ports = span(text, 1, 65535)
     return ports and f"{ports[0]}-{ports[1]}"
+
+
+def _time_or_off(text: str) -> str | None:
+    if text.lower() == "off":
+        return "off"
+    try:
+        return f"{duration.decimal(duration.parse(text, 1, 600))}s"
+    except ValueError:
+        return None
 
 
 def _dns_server(text: str) -> str | None:
@@ -172,6 +181,7 @@ TUNNEL_MTU = Parser(
     lambda text: "auto" if text.lower() == "auto" else number(tunnel.MIN_MTU, tunnel.MAX_MTU).normalize(text),
     lambda text: int(text) if text.isdigit() else 0,
 )
+TIME_OR_OFF = Parser("a time from 1s to 10m, or off", _time_or_off, str)
 MODE = Parser("an octal mode that lets the owner write, such as 0660", _mode, lambda text: int(text, 8))
 GROUP = Parser("a group's name or number", _group, group_id)
 NAME_PATTERN = Parser("a pattern of programs' names such as 'db-*'", _name_pattern, str)

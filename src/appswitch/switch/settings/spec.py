@@ -10,6 +10,7 @@ from typing import Any, Generic, Self, TypeVar, overload
 from appswitch.cluster import serf as serf_cluster
 from appswitch.control.errors import SwitchError
 from appswitch.model import tunnel
+from appswitch.model.failover import DEFAULT_GRACE
 from appswitch.model.gateway import DEFAULT_MAX_CONNECTIONS
 from appswitch.model.identity import Refusal
 from appswitch.model.virtual_ip import DEFAULT_RANGE
@@ -171,6 +172,12 @@ class SwitchSpec(Spec):
     )
     transport = Setting(
         "--transport KIND", "default of `run --transport`: auto, tcp or unix", parsers.one_of(*TRANSPORTS), AUTO
+    )
+    failover_grace = Setting(
+        "--failover-grace TIME|off",
+        "reset a connection whose data has waited this long for a failed host, if its service runs elsewhere",
+        parsers.TIME_OR_OFF,
+        DEFAULT_GRACE,
     )
     egress_gateway = Setting(
         "--egress-gateway", "act as an egress gateway for the cluster's programs", parsers.BOOLEAN, "false"

@@ -28,6 +28,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.requests import GetToken, JoinCluster, LeaveCluster, ManageKeys, ManageTrust, ReleaseReservations
 from appswitch.linux.timers import Timer
 from appswitch.model import draining, states
+from appswitch.model.failover import grace_seconds
 from appswitch.model.node import LocalNode
 from appswitch.switch import address_range, identity_files, membership, trust_file
 from appswitch.switch.membership import Membership
@@ -58,10 +59,11 @@ _CERTIFICATE_KEPT = (
 class Cluster:
     """Runs the router while this switch is a member. The keeper, a process, holds the state for the next supervisor."""
 
-    def __init__(self, context: SupervisorContext, membership_path: str) -> None:
+    def __init__(self, context: SupervisorContext, membership_path: str, failover_grace: str) -> None:
         self._run_dir, self._roles, self._router = context.run_dir, context.roles, context.roles.router
         self._keeper, self._children, self._control = context.keeper, context.children, context.control
         self.membership_path = membership_path
+        self._failover_grace = grace_seconds(failover_grace)
         self._file = MembershipFile(membership_path, Timer(context.loop, self._save_and_confirm_keys))
         #: For each child, the number of `SetNode` messages that it has not acknowledged.
         self._unacknowledged: Counter[Child] = Counter()
@@ -294,7 +296,12 @@ class Cluster:
         assert self.membership is not None
         must_join = self._must_join and self.pending
         start = messages.StartRouter(
-            self.membership.document(), must_join, self.pending, self._rejoining, self.membership_path
+            self.membership.document(),
+            must_join,
+            self.pending,
+            self._rejoining,
+            self.membership_path,
+            self._failover_grace,
         )
         self._children.send(self._router, start)
 

@@ -90,7 +90,9 @@ class Supervisor:
         self._context = context
         self._shutdown = Shutdown(context)
         self._api = ApiSockets(context)
-        self._cluster = Cluster(context, settings.membership_path or f"{settings.run_dir}.cluster")
+        self._cluster = Cluster(
+            context, settings.membership_path or f"{settings.run_dir}.cluster", settings.failover_grace
+        )
         self._policy = PolicyUpdates(context, self._cluster, self._view)
         self._gateway = GatewayLink(context)
         self._relay_sockets = ChildSockets(context, self._roles.relay, "relay/")

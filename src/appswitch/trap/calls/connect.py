@@ -25,7 +25,7 @@ from appswitch.model.address import is_link_local6, is_loopback, is_v4, pack, un
 from appswitch.model.containers.container import DOCKER_DNS
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.routing import cluster_ip
-from appswitch.model.routing.resolve import resolve, vip_and_destination
+from appswitch.model.routing.resolve import resolve, source_address, vip_and_destination
 from appswitch.model.routing.results import ByGateway, Decision, Deny, DirectFirst, GoOutside, Reach, Refuse
 from appswitch.model.service import KERNEL_LISTENER, Service
 from appswitch.peer import handoff
@@ -258,6 +258,8 @@ def _decide_own_link(attempt: Attempt, raw: bytes) -> Decision | None:
 
 def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision) -> None:
     if type(decision) is not Reach:
+        if _asks_other_hosts(attempt, destination, port, decision):
+            return
         attempt.worker.flows.audit_decision(decision, attempt.program.number, (destination, port))
     if isinstance(decision, Reach):
         if decision.is_redirected and attempt.cluster_ip is None:
@@ -273,6 +275,21 @@ def _execute(attempt: Attempt, destination: bytes, port: int, decision: Decision
         _refuse_unless_unlisted(attempt, destination, port, decision)
     else:
         _reject(attempt, destination, port, decision)
+
+
+def _asks_other_hosts(
+    attempt: Attempt, destination: bytes, port: int, decision: Decision | cluster_ip.Translate
+) -> bool:
+    """Continue in the background and return True if a program on another host may just have opened the port."""
+    program = attempt.program
+    asked = unknown_port.address_to_ask(attempt.worker, program, destination, port, decision)
+    if asked is None or _engine_listens(program, destination, port):
+        return False
+    _, visible = vip_and_destination(program.identity, destination)
+    source = attempt.bound_source(asked) if attempt.binding else b""
+    note = attempt.note(REMOTE, source or source_address(program.identity, asked), visible, port)
+    detached_route.resolve(BackgroundConnect.begin(attempt, note), attempt.started_at, attempt.call.tid)
+    return True
 
 
 def _is_own_dns_server(attempt: Attempt, destination: bytes) -> bool:
@@ -302,13 +319,9 @@ def _in_background(attempt: Attempt, destination: bytes, port: int) -> Backgroun
 
 
 def _refuse_unless_unlisted(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> None:
-    """Refuse, unless a listener is not in the table: an unmanaged container's, another host's or the machine's."""
+    """Refuse, unless a listener is not in the table: an unmanaged container's or the machine's."""
     if _engine_listens(attempt.program, destination, port):
         egress.connect(attempt, destination, port, attempt.flow(destination, port)._replace(transport="egress"))
-    elif until := unknown_port.deadline(attempt.worker, attempt.program, destination, port):
-        background, flow = _in_background(attempt, destination, port), attempt.flow(destination, port)
-        on_found = partial(detached_route.resolve, background, attempt.started_at)
-        unknown_port.wait(background, until, flow, attempt.started_at, on_found)
     elif (rejection := host_loopback.connect(attempt, destination, port, refusal)) is not None:
         _reject(attempt, destination, port, rejection)
 
@@ -367,7 +380,7 @@ def try_instances(attempt: Attempt, reach: Reach, ordered: Sequence[Service], no
         # A listener that has just closed may have hidden a less specific one of the same program.
         if isinstance(current, Reach) and not set(current.instances) <= set(reach.instances):
             _connect_to_service(attempt, current, port)
-        else:
+        elif not _asks_other_hosts(attempt, *(attempt.cluster_ip or (reach.destination, port)), current):
             _reject(attempt, reach.destination, port, Refuse(NO_LISTENER, service=reach.instances[0].label))
     else:
         raise Failure(code)

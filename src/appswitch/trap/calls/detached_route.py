@@ -8,7 +8,6 @@ decision to connect to a service, and an `End` is the worker's record of a socke
 from __future__ import annotations
 
 import _socket
-import errno
 from collections.abc import Callable, Mapping
 from contextlib import closing, suppress
 from functools import partial
@@ -19,10 +18,10 @@ from appswitch.model.flow import NO_LISTENER, Flow
 from appswitch.model.routing import cluster_ip
 from appswitch.model.routing.results import ByEngine, ByGateway, Deny, GoOutside, Reach, Refuse
 from appswitch.table.ends import REMOTE, End
-from appswitch.trap.calls import unknown_port
+from appswitch.trap.calls import host_loopback, unknown_port
 from appswitch.trap.program import TrappedProgram, read_options
 from appswitch.trap.socket_finder import SocketFinder
-from appswitch.trap.transports import remote
+from appswitch.trap.transports import detached_egress, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import BackgroundConnect, DetachedConnect
 from appswitch.trap.transports.fallback import FallbackConnect
@@ -42,14 +41,24 @@ def execute(
     started_at: int,
     to_service: Callable[[Reach, int], None],
     direct: Callable[[Flow], None] | None = None,
+    *,
+    thread: int = 0,
+    may_ask: bool = True,
 ) -> None:
-    """Route and start the connect, by `to_service` or, to the outside, by `direct`. Without that it is refused."""
+    """Route and start the connect, by `to_service` or, to the outside, by `direct`. Without that it is refused.
+
+    `thread` has called connect(), if that is known. With `may_ask`, other hosts are asked for a port that may be new.
+    """
     worker, program, (address, port) = connect.worker, connect.program, connect.end.peer
     decision, flow = worker.decide(program, address, port), partial(flow_of, worker, program, address, port)
     if isinstance(decision, cluster_ip.Translate):
         choices = cluster_ip.choices(decision, (address, port), 0, partial(worker.decide, program))
         usable = (choice for choice in choices if isinstance(choice.decision, Reach | ByEngine | Deny))
         address, port, decision = next(usable, (address, port, Refuse(NO_LISTENER)))
+    elif may_ask and (asked := unknown_port.address_to_ask(worker, program, address, port, decision)):
+        retry = partial(execute, connect, started_at, to_service, direct, thread=thread, may_ask=False)
+        unknown_port.wait(connect, asked, retry)
+        return
     worker.flows.audit_decision(decision, program.number, (address, port))
     if isinstance(decision, Reach):
         to_service(decision, port)
@@ -60,16 +69,15 @@ def execute(
     elif isinstance(decision, GoOutside) and direct is not None:
         direct(flow().decided(decision))
     else:
-        failure = decision if isinstance(decision, Deny | Refuse) else Refuse(NO_LISTENER)
-        if failure.error == errno.ECONNREFUSED and (until := unknown_port.deadline(worker, program, address, port)):
-            retry = partial(execute, connect, started_at, to_service, direct)
-            unknown_port.wait(connect, until, flow(), started_at, retry)
-        else:
+        failure: Deny | Refuse | None = decision if isinstance(decision, Deny | Refuse) else Refuse(NO_LISTENER)
+        if isinstance(failure, Refuse) and isinstance(connect, BackgroundConnect):
+            failure = host_loopback.dial(connect, thread, failure, started_at)
+        if failure is not None:
             worker.flows.rejected(program.identity, failure, (address, port), flow(), started_at)
             connect.fail(failure.error)
 
 
-def resolve(connect: BackgroundConnect, started_at: int) -> None:
+def resolve(connect: BackgroundConnect, started_at: int, thread: int = 0) -> None:
     """Route a background connect. A service's instances are dialled over the host's TCP, wherever they are."""
 
     def to_service(decision: Reach, port: int) -> None:
@@ -77,7 +85,8 @@ def resolve(connect: BackgroundConnect, started_at: int) -> None:
         connect.worker.balancer.count(rows)
         remote.dial(connect, decision, port, rows, started_at)
 
-    execute(connect, started_at, to_service)
+    direct = partial(detached_egress.dial, connect, started_at) if connect.program.engine is None else None
+    execute(connect, started_at, to_service, direct, thread=thread)
 
 
 def left_over(worker: Worker) -> dict[int, int]:

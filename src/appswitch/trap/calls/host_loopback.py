@@ -9,6 +9,7 @@ from __future__ import annotations
 import _socket
 import errno
 from contextlib import suppress
+from functools import partial
 
 from appswitch.launch import check_runner
 from appswitch.model import app_tags
@@ -22,8 +23,9 @@ from appswitch.peer.tcp import has_failed
 from appswitch.table.own_ports import BOUND, USED
 from appswitch.trap import notices
 from appswitch.trap.program import TrappedProgram
-from appswitch.trap.transports import egress
-from appswitch.trap.transports.attempt import Attempt
+from appswitch.trap.transports import detached_egress, egress
+from appswitch.trap.transports.attempt import Attempt, flow_of
+from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.worker import Worker
 
 #: The maximum number of refused ports that are explained to one program's user.
@@ -36,22 +38,53 @@ class _NotReached(Exception):
 
 def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) -> Deny | Refuse | None:
     """Connect to the machine's port and return None, or else return why the caller must reject the connect."""
-    worker, program = attempt.worker, attempt.program
+    worker = attempt.worker
+    route = _decide(worker, attempt.program, attempt.call.tid, destination, port, refusal)
+    if isinstance(route, Deny | Refuse):
+        return route
+    to, decision = route
+
+    def check(sock: _socket.socket, code: int) -> None:
+        if code == errno.ECONNREFUSED or (code == errno.EINPROGRESS and to.listener == NOBODY and has_failed(sock)):
+            raise _NotReached
+        if not _may_use(worker, attempt.program, to, decision):
+            raise _NotReached
+
+    flow = attempt.flow(to.address, to.port)._replace(service=None).decided(decision)
+    try:
+        egress.connect(attempt, to.address, to.port, flow, check)
+    except _NotReached:
+        return refusal
+    return None
+
+
+def dial(detached: DetachedConnect, thread: int, refusal: Refuse, started_at: int) -> Deny | Refuse | None:
+    """Like `connect`, for a connect that has asked the other hosts first."""
+    worker = detached.worker
+    route = _decide(worker, detached.program, thread, *detached.end.peer, refusal)
+    if isinstance(route, Deny | Refuse):
+        return route
+    to, decision = route
+    flow = flow_of(worker, detached.program, to.address, to.port)._replace(service=None).decided(decision)
+    detached_egress.dial(detached, started_at, flow, partial(_may_use, worker, detached.program, to, decision))
+    return None
+
+
+def _decide(
+    worker: Worker, program: TrappedProgram, thread: int, destination: bytes, port: int, refusal: Refuse
+) -> tuple[MachinePort, Direct] | Deny | Refuse:
+    """Return the machine's port to connect to, or else the rejection, which is explained to the user if notable."""
     if program.engine is not None or not (to := worker.machine_ports.lookup(program.identity, destination, port)):
         return refusal
     caller, access = Caller(program.identity, program.options.egress), worker.table.policy.access()
     route = host_loopback.decide(caller, program.options.host_port, to, access, program.explained_ports)
     if route is None:
         return refusal
-    if _is_early_check(attempt):
+    if _is_early_check(worker, program, thread):
         route = host_loopback.for_early_check(route, program.options.host_port)
     decision = route.decision
     if isinstance(decision, Direct):
-        try:
-            _connect(attempt, to, decision)
-        except _NotReached:
-            return refusal
-        return None
+        return to, decision
     assert isinstance(decision, Deny | Refuse)
     is_new = port not in program.explained_ports and len(program.explained_ports) < _MAX_NOTICES
     if route.is_notable and is_new and isinstance(decision, Refuse):
@@ -60,33 +93,28 @@ def connect(attempt: Attempt, destination: bytes, port: int, refusal: Refuse) ->
     return decision
 
 
-def _is_early_check(attempt: Attempt) -> bool:
+def _is_early_check(worker: Worker, program: TrappedProgram, thread: int) -> bool:
     """Return whether the caller belongs to the health command of a program that has no TCP listener."""
-    program = attempt.program
     if program.options.health is None or program.options.health.kind != COMMAND:
         return False
-    return not attempt.worker.table.services(program.number, TCP) and check_runner.is_descendant(attempt.call.tid)
+    return not worker.table.services(program.number, TCP) and (not thread or check_runner.is_descendant(thread))
 
 
-def _connect(attempt: Attempt, to: MachinePort, decision: Direct) -> None:
-    worker, program = attempt.worker, attempt.program
-
-    def check(sock: _socket.socket, code: int) -> None:
-        """Look again, now that the handshake is over on loopback: a listener may have appeared since the decision."""
-        if code == errno.ECONNREFUSED or (code == errno.EINPROGRESS and to.listener == NOBODY and has_failed(sock)):
-            raise _NotReached
+def _may_use(worker: Worker, program: TrappedProgram, to: MachinePort, decision: Direct) -> bool:
+    """Look again, now that the handshake is over on loopback: a listener may have appeared since the decision."""
+    try:
         if worker.machine_ports.listener(to.address, to.port) == SWITCH:
-            raise _NotReached
-        use = worker.table.own_ports.get(program.identity, to.port)
-        if use is None:
-            with suppress(OSError):  # only the warning depends on it
-                use = worker.table.own_ports.add(program.identity, to.port, USED)
-        if use is not None and use.kind != USED:
-            raise _NotReached
-        worker.flows.audit_decision(decision, program.number, (to.address, to.port))
-
-    flow = attempt.flow(to.address, to.port)._replace(service=None).decided(decision)
-    egress.connect(attempt, to.address, to.port, flow, check)
+            return False
+    except OSError:
+        return False
+    use = worker.table.own_ports.get(program.identity, to.port)
+    if use is None:
+        with suppress(OSError):  # only the warning depends on it
+            use = worker.table.own_ports.add(program.identity, to.port, USED)
+    if use is not None and use.kind != USED:
+        return False
+    worker.flows.audit_decision(decision, program.number, (to.address, to.port))
+    return True
 
 
 def note_bind(worker: Worker, program: TrappedProgram, port: int) -> None:

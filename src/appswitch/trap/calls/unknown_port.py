@@ -1,75 +1,104 @@
-"""Handles a connect() to a port of another host's program that is not in the table, because it may be brand new.
+"""Handles a connect() to a port that is not in the table, because a program on another host may just have opened it.
 
 A server can send its client a port number (as FTP does) before its listener's *row* in the service table has reached
-this host. So the hosts that have the virtual IP are queried in the background. If none has a listener the connect is
-refused, and otherwise it waits for the row.
+this host. So the other hosts that have the virtual IP are queried in the background. If one has a listener, the connect
+waits for the row. In any case it is then routed again.
 """
 
 from __future__ import annotations
 
 import errno
-import time
 from collections.abc import Callable
 
 from appswitch.linux.timers import Timer
-from appswitch.model.flow import Flow
-from appswitch.model.routing.cluster_ip import found_service
+from appswitch.model.address import is_link_local6, is_loopback
+from appswitch.model.routing.cluster_ip import Translate, found_service
+from appswitch.model.routing.redirect import ToHost
 from appswitch.model.routing.resolve import vip_and_destination
+from appswitch.model.routing.results import ByGateway, Decision, Deny, DirectUnlessServed, Refuse
+from appswitch.model.service import TCP
+from appswitch.table import redirects
+from appswitch.table.own_ports import USED
 from appswitch.trap.program import TrappedProgram
 from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.worker import Worker
 
-#: Seconds to wait for the hosts' answers, or the row. It covers one lost update, which is requested again after 0.2 s.
-ANSWER_TIMEOUT = 0.3
+#: Seconds to wait for the relay's answer. The relay gives up on silent hosts sooner, but it may be down itself.
+ANSWER_TIMEOUT = 1.0
 #: Seconds to wait for the row once a host has confirmed its listener.
 ROW_TIMEOUT = 5.0
 
 
-def deadline(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> float | None:
-    """Return the deadline for the port to appear, or None if the connect can be refused now."""
-    vip, _ = vip_and_destination(program.identity, destination)
-    in_cluster = worker.hosts.ring is not None
-    if not in_cluster or vip == program.identity.vip or worker.table.own_claims(vip):
+def address_to_ask(
+    worker: Worker, program: TrappedProgram, destination: bytes, port: int, decision: Decision | Translate
+) -> bytes | None:
+    """Return the address that a new listener would see, or None if no other host can change the decision."""
+    if worker.hosts.ring is None:
         return None
-    now = time.monotonic()
-    until = worker.table_waiters.deadline_for_port(destination, port, now, ANSWER_TIMEOUT)
-    return until if until > now else None
+    table = worker.table
+    if isinstance(decision, DirectUnlessServed | ByGateway) or (isinstance(decision, Deny) and decision.outside):
+        if program.engine is not None:  # its way out is the engine's network, which is not dialled in the background
+            return None
+        host = redirects.find(table, program.identity, None, destination, port, TCP)
+        return host.destination if isinstance(host, ToHost) else None
+    if not isinstance(decision, Refuse) or decision.error != errno.ECONNREFUSED or decision.cluster_ip:
+        return None
+    instance = redirects.to_instance(table, destination)
+    vip, address = vip_and_destination(program.identity, instance.destination if instance else destination)
+    if not any(claim.host for claim in table.claims(vip)):
+        return None
+    if instance is None and vip == program.identity.vip and _stays_on_host(worker, program, address, port):
+        return None
+    return address
 
 
-def wait(connect: DetachedConnect, until: float, flow: Flow, started_at: int, on_found: Callable[[], object]) -> None:
-    """Call `on_found` when the table has the port, or refuse the connect at the deadline `until`."""
-    worker, (destination, port) = connect.worker, connect.end.peer
-    waiters, waiting = worker.table_waiters, True
+def _stays_on_host(worker: Worker, program: TrappedProgram, address: bytes, port: int) -> bool:
+    """Return whether one of the program's own addresses leads to its container alone, or already to a host port."""
+    if is_link_local6(address):
+        return True
+    if program.engine is not None:
+        container = program.engine.container
+        return container.private and (container.exclusive or is_loopback(address))
+    if not (program.options.host_port and is_loopback(address)):
+        return False
+    use = worker.table.own_ports.get(program.identity, port)
+    return use is not None and use.kind == USED
+
+
+def wait(connect: DetachedConnect, address: bytes, on_done: Callable[[], object]) -> None:
+    """Call `on_done` when the table has the port at `address`, or when no host reports a listener there in time."""
+    worker = connect.worker
+    _, port = connect.end.peer
+    waiting = True
 
     def stop() -> None:
         nonlocal waiting
         waiting = False
         timer.cancel()
 
-    def check() -> bool:
-        if waiting and found_service(worker.decide(connect.program, destination, port)):
+    def finish() -> None:
+        if waiting:
             stop()
-            waiters.reset_port_deadline(destination, port)
-            on_found()
-        return waiting
+            on_done()
 
-    def refuse() -> None:
-        if check():
-            stop()
-            worker.counters.add("refused")
-            worker.flows.add(flow.refused(), started_at)
-            connect.fail(errno.ECONNREFUSED)
+    def check() -> bool:
+        if waiting and found_service(worker.decide(connect.program, address, port)):
+            finish()
+        return waiting
 
     def on_answer(listens: bool) -> None:
         if not listens:
-            waiters.reset_port_deadline(destination, port)  # so that the next connect may query the hosts again
-            refuse()
-        elif waiting:
-            waiters.extend_port_deadline(destination, port, time.monotonic() + ROW_TIMEOUT)
+            finish()
+        elif check():
             timer.start(ROW_TIMEOUT)
+            worker.table_waiters.expect_change()
 
-    timer = Timer(worker.events, refuse)
-    timer.start(until - time.monotonic())
+    timer = Timer(worker.events, finish)
+    timer.start(ANSWER_TIMEOUT)
     connect.abort = stop
-    waiters.add(check)
-    worker.relay.ask(destination, port, on_answer)
+    worker.table_waiters.add(check)
+    vip, _ = vip_and_destination(connect.program.identity, address)
+    if vip == connect.program.identity.vip:
+        worker.relay.ask(vip, port, on_answer, own_address=address)
+    else:
+        worker.relay.ask(address, port, on_answer)

@@ -11,19 +11,17 @@ from __future__ import annotations
 import _socket
 import errno
 import os
-import select
 import socket
 
 from appswitch.kernel import layout
 from appswitch.kernel.hooks import Hooks
 from appswitch.linux import clock
 from appswitch.linux.acceptor import Acceptor
-from appswitch.model.address import is_loopback, is_v4, unpack
+from appswitch.model.address import is_loopback
 from appswitch.model.flow import FALLBACK, Flow
 from appswitch.model.routing.results import Reach
 from appswitch.model.service import Service
 from appswitch.peer import tcp
-from appswitch.peer.gateway_dialer import DESTINATION_TIMEOUT
 from appswitch.peer.handoff import Note
 from appswitch.table.ends import REMOTE, End
 from appswitch.trap.calls import detached_route
@@ -31,7 +29,7 @@ from appswitch.trap.calls.connect import dns_delivery
 from appswitch.trap.inbound import ingress_delivery
 from appswitch.trap.kernel.inbound import splice
 from appswitch.trap.program import Failure, TrappedProgram
-from appswitch.trap.transports import full_queue, remote
+from appswitch.trap.transports import detached_egress, full_queue, remote
 from appswitch.trap.transports.attempt import flow_of
 from appswitch.trap.transports.background import DetachedConnect
 from appswitch.trap.transports.local_failover import offer
@@ -140,26 +138,4 @@ class _FallbackConnect(DetachedConnect):
         self._near.close()
 
     def _dial_outside(self, flow: Flow) -> None:
-        destination, port = self.end.peer
-
-        def finish(code: int) -> None:
-            self.worker.flows.add(flow._replace(transport=FALLBACK).ended(code), self._started_at)
-            if code:
-                sock.close()
-                self.fail(code)
-            else:
-                self.succeed(sock)
-
-        def on_done() -> None:
-            stop()
-            finish(errno.ETIMEDOUT if tcp.is_connecting(sock) else sock.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR))
-
-        try:
-            sock = self.new_socket(socket.AF_INET if is_v4(destination) else socket.AF_INET6)
-        except OSError:
-            self.fail(errno.ENOBUFS)
-            return
-        if (code := sock.connect_ex((unpack(destination), port))) == errno.EINPROGRESS:
-            stop = self.worker.wait(sock, select.EPOLLOUT, on_done, DESTINATION_TIMEOUT, on_done)
-        else:
-            finish(code)
+        detached_egress.dial(self, self._started_at, flow._replace(transport=FALLBACK))

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import glob
 import json
-import os
 from collections.abc import Collection, Container
 from contextlib import suppress
 from ipaddress import IPv4Network
@@ -16,12 +15,11 @@ from typing import NamedTuple
 
 from appswitch.control.paths import RunDir
 from appswitch.kernel import sockets as kernel_sockets
-from appswitch.linux import addresses, libc, pidfd, procfs, program_processes, sock_diag, storage
+from appswitch.linux import addresses, procfs, sock_diag, storage, tcp_reset
 from appswitch.model import tunnel
 from appswitch.model.address import is_loopback, unpack
 from appswitch.table.ends import INGRESS, REMOTE, read_ends
 
-_AF_UNSPEC_ADDRESS = bytes(16)
 #: The process name of the gateway, including an old one that drains its connections after an upgrade.
 _GATEWAY_PROCESS_NAME = b"appswitch-gw"
 
@@ -46,24 +44,7 @@ def reset_removed(run_dir: RunDir, members: Container[str], removed: Collection[
     }
     if outside := {inode: peer for inode, peer in peers.items() if peer.address in removed}:
         remaining |= _cleartext_inodes(run_dir, outside, network)
-    for pid in procfs.processes() if remaining else ():
-        with suppress(OSError):  # the process has exited
-            thread = process.thread if (process := program_processes.find(pid)) else pid
-            for number, inode in procfs.sockets(thread).items():
-                if inode in remaining and _reset(thread, number, inode):
-                    remaining.remove(inode)
-    return len(remaining)
-
-
-def _reset(tid: int, number: int, inode: int) -> bool:
-    """Reset a thread's descriptor `number` by connecting it to AF_UNSPEC, if it still is the socket `inode`."""
-    if (fd := pidfd.copy_of(tid, number)) < 0:
-        return False
-    try:
-        is_same_socket = os.fstat(fd).st_ino == inode
-        return is_same_socket and libc.call("connect", fd, _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS)) == 0
-    finally:
-        os.close(fd)
+    return len(tcp_reset.reset_all(remaining))
 
 
 def count_cleartext(run_dir: RunDir, network: IPv4Network) -> int:
