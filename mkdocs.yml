@@ -33,6 +33,7 @@ nav:
       - allow-lists.md
       - publishing.md
       - health.md
+      - instances.md
       - policy.md
       - clusters.md
       - containers.md

@@ -66,4 +66,4 @@ def server_address(table: Table, client: Identity, address: bytes) -> bytes:
 def service_name(table: Table, client: Identity, address: bytes) -> str | None:
     """Return the name of the service at a destination, for the record of a flow that has reached no instance."""
     vip, _ = vip_and_destination(client, address)
-    return next(iter(table.names_of(vip) or [each.name for each in instances.at(table, vip)]), None)
+    return next(iter(table.names_of(vip) or [each.name for each in instances.at(table, vip) if each.name]), None)

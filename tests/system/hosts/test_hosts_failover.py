@@ -12,6 +12,8 @@ from system.kernel.conftest import kernel_on, udp_on
 
 __all__ = ["kernel_on", "udp_on"]
 POOL = (Path(__file__).with_name("src") / "pool.py").read_text()
+#: The kernel gives EPIPE, without a signal, to a thread that is blocked in recv() at that moment.
+RESET = ("ECONNRESET", "EPIPE")
 
 
 def pooled(start, host, name=None, **keywords):
@@ -54,9 +56,9 @@ def test_only_requests_with_a_live_instance_are_reset(hosts, actor_on, kernel_on
         for host in (quick, off):
             wait_until(lambda host=host: members(host, "failed"), host.describe)
         sibling.begin("outcome_of(lambda: request(busy))")
-        assert client.errno("request(busy)") == "ECONNRESET"
-        assert client.errno("reloaded.recv(1)") == "ECONNRESET"
-        assert sibling.end() == "ECONNRESET"
+        assert client.errno("request(busy)") in RESET
+        assert client.errno("reloaded.recv(1)") in RESET
+        assert sibling.end() in RESET
         assert client("is_waiting(only)")
         assert patient("is_waiting(busy)")
         assert native.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR) == 0
