@@ -132,7 +132,7 @@ class ProgramSpec:
 
     name = Text("NAME", "the program's name, by which others reach it")
     ip = Text("VIP", "its virtual IPv4 or IPv6 address (default: derived from the name)")
-    hostname = Text("NAME", "its own hostname, by which others can also reach it (default: --name)")
+    hostname = Text("NAME", "its own hostname, by which others reach this instance (default: --name)")
     tags = Repeated("KEY=VALUE", "add a tag; programs with `group` tags must share a value to connect", option="tag")
     balance = OneOf(
         "METHOD",
