@@ -34,6 +34,9 @@ gcc             gcc
 libc6-dev       -
 python3-dev     -
 strace          strace
+gdb             gdb
+ruby            ruby
+perl            -
 haproxy         haproxy
 memcached       memcached
 postgresql      -

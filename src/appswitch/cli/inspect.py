@@ -43,6 +43,7 @@ def main(values: Values) -> int:
         ("denials", len(result["denials"])),
     ]
     summary += dict.fromkeys(line for row in programs for line in _allow_list_lines(row["options"]))
+    summary += dict.fromkeys(line for row in programs for line in _restart_lines(row))
     part = "PART" if any(row.get("part") for row in (*programs, *services)) else ""
     not_up = dict.fromkeys(  # a program may listen on one port with IPv4 and with IPv6
         (row["port"], row["protocol"], row["host"], row["program"], row["state"], row.get("state_reason"))
@@ -68,6 +69,12 @@ def _allow_list_lines(options: Row) -> list[tuple[str, str]]:
     return [(title, (" ".join(entries[:_MAX_ENTRIES]) or "none") + more)]
 
 
+def _restart_lines(program: Row) -> list[tuple[str, str]]:
+    if call := program.get("interrupted_call"):
+        return [("restart calls", f"auto: on for program {program['id']} since a signal interrupted {call}()")]
+    return [("restart calls", "always")] if program["options"].get("restart_calls") == "always" else []
+
+
 def _table(header: str, rows: list[Row], cells: Cells | None = None) -> Table:
     return header.split(), Columns(header, droppable="", computed=_CELLS | (cells or {})).cells(rows)
 
@@ -84,7 +91,7 @@ each one that is not up, and the last 20 denials. Only an instance's own host sh
 For a container of this host, it shows whether its path is direct or its engine's network, and why.
 
 JSON: {name, part, vip, owners: [uid], tags: [text], engine_tags: [text], programs: [as `ps`, with options,
-path and path_reason], services: [as `services`], connections: [as `ps --connections`],
+interrupted_call, path and path_reason], services: [as `services`], connections: [as `ps --connections`],
 denials: [as `denials`]}.""",
     takes_args=True,
 )

@@ -178,6 +178,7 @@ def _confine_and_attach(
         private_dir=os.path.join(os.path.dirname(registration["resolv_conf"]), "stats"),  # the switch's counter files
         source4=source4(registration["addresses"][0]),
         hostname=spec.hostname or "",
+        traps_debuggers=registration.get("traps_debuggers", False),  # older switches would fail the call
         hostname_address=registration.get("hostname_address", ""),
     )
     trace_fds = _open_trace(trace_to, switch.uid)
@@ -306,6 +307,9 @@ after #; `none` is the empty list. To learn a list, use --egress-audit, then `ap
 
 --generator kernel makes new connections without a trap, between programs that both use it. It is for root and for
 trusted services, because the program keeps the host's network namespace.
+
+--restart-calls: a signal handler without SA_RESTART can make a trapped call fail with EINTR. A tracer prevents that,
+from the start (always) or after the first such failure (auto). Debuggers cannot attach from outside while it does.
 
 --trace prints a line for each call that the switch answers: time, thread, call, result, decision, and the
 microseconds that the switch took. If the reader is too slow, lines are dropped and counted.

@@ -110,7 +110,7 @@ def confine(plan: NamespacePlan, ptrace_filter: bytes | None = None) -> Handover
         if ptrace_filter is not None:
             seccomp.install(ptrace_filter, listener=False)
             return handover(None, program_namespace, diags)
-        listener = seccomp.install(filter.build())
+        listener = seccomp.install(filter.build(debuggers=plan.traps_debuggers))
     except seccomp.AlreadyFiltered:
         raise LaunchError(
             "this process is already under another seccomp supervisor, and the kernel allows only one: use --generator "

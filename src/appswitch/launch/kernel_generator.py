@@ -63,7 +63,7 @@ def confined(plan: NamespacePlan, uid: int) -> Iterator[Handover]:
                 f"writable (in a systemd unit, ProtectControlGroups=no), or {_OTHER_GENERATOR}"
             ) from None
         try:
-            listener = seccomp.install(build_filter())
+            listener = seccomp.install(build_filter(debuggers=plan.traps_debuggers))
         except (seccomp.AlreadyFiltered, OSError):
             raise LaunchError(
                 f"the kernel generator needs a seccomp listener, and cannot get one here: {_OTHER_GENERATOR}"
@@ -79,10 +79,10 @@ def _pin_namespace(private_dir: str) -> None:
     namespace.mount_over(f"{private_dir}/net", "/proc/self/ns/net")
 
 
-def build_filter() -> bytes:
+def build_filter(*, debuggers: bool) -> bytes:
     """Return a filter that traps bind(), listen(), interface ioctls, and socket() for everything but TCP.
 
-    It refuses the same calls as `filter.build`.
+    It refuses the same calls as `filter.build`, and treats `debuggers` as that does.
     """
     asm = FilterAssembler()
     asm.load_arch()
@@ -90,6 +90,8 @@ def build_filter() -> bytes:
     asm.load_nr()
     if MACHINE == "x86_64":
         asm.jump_at_least(filter.X32_BIT, yes="refuse")
+    if debuggers:
+        filter.add_debugger_trap(asm)
     for name in ("bind", "listen"):
         asm.jump_equal(NUMBERS[name], yes="trap")
     for name in ("socket", "ioctl", "sendto", "sendmsg", "sendmmsg", "setns"):

@@ -63,6 +63,7 @@ class NamespacePlan(NamedTuple):
     gateway: str = ""  # the engine's IPv4 gateway, used only with `as_engine`
     interfaces: Sequence[Interface] = ()  # the engine's devices that have addresses, used only with `as_engine`
     multicast: bool = False  # IPv4 multicast and broadcast leave through the device
+    traps_debuggers: bool = False  # the filter traps ptrace(), because the program may get a signal tracer
     hostname_address: str = ""  # the instance address of its own hostname, or "" if that resolves to its virtual IP
 
 

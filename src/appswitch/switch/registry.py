@@ -30,6 +30,8 @@ from appswitch.trap.options import ProgramOptions
 
 #: The default limit of programs for each user but root and the switch's owner, and of listeners for each of those.
 PER_USER, LISTENERS_PER_PROGRAM = 1000, 4
+#: The key in `ProgramEntry.fds` of the socket to the program's signal tracer.
+SIGNAL_TRACER = "signal_tracer"
 
 
 class Diags(NamedTuple):
@@ -71,6 +73,8 @@ class ProgramEntry:
     container: Container | None = None
     #: Whether `--egress` was given. Otherwise `options.egress` follows the setting of a switch that adopts it.
     chose_egress: bool = False
+    #: With `--restart-calls auto`, the name of the first call that a signal has made fail.
+    interrupted_call: str | None = None
     _namespace: int = field(default=0, compare=False, repr=False)
 
     @property
@@ -91,6 +95,11 @@ class ProgramEntry:
     def listener(self) -> int:
         """Its seccomp listener, or the socket to its tracer."""
         return self.fds["listener"][0]
+
+    @property
+    def wants_signal_tracer(self) -> bool:
+        is_needed = self.options.restart_calls == trap_options.ALWAYS or self.interrupted_call is not None
+        return is_needed and self.options.allows_signal_tracer
 
     @property
     def copy(self) -> focus.CopyKey | None:
@@ -134,6 +143,7 @@ class ProgramEntry:
             "own_address": self.own_address,
             "container": self.container,
             "chose_egress": self.chose_egress,
+            "interrupted_call": self.interrupted_call,
         }
 
     def stored_item(self) -> StoredItem:
@@ -153,6 +163,7 @@ class ProgramEntry:
         entry.own_address = document.get("own_address", "")
         entry.container = Container.from_document(document["container"]) if document.get("container") else None
         entry.chose_egress = document.get("chose_egress", options.egress != trap_options.ALLOW)
+        entry.interrupted_call = document.get("interrupted_call")
         entry.places = [PublishedSocket(*place) for place in document["places"]]
         rest = iter(fds)
         entry.fds = {kind: list(itertools.islice(rest, count)) for kind, count in document["fds"].items()}

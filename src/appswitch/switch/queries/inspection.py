@@ -78,7 +78,9 @@ def compose(
         "tags": sorted({tag for row in rows for tag in row["tags"]}),
         "engine_tags": sorted({tag for row in rows for tag in row["engine_tags"]}),
         "programs": [
-            row | {"options": _options_as_given(entry)} | _path(table, entry)
+            row
+            | {"options": _options_as_given(entry), "interrupted_call": entry.interrupted_call}
+            | _path(table, entry)
             for row, entry in zip(programs, entries, strict=True)
         ],
         "services": services,

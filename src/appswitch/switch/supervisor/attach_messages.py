@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from appswitch.channel.messages import AttachDevice, AttachProgram
 from appswitch.model.address import unpack
-from appswitch.switch.registry import ProgramEntry
+from appswitch.switch.registry import SIGNAL_TRACER, ProgramEntry
 
 
 def to_relay(entry: ProgramEntry, *, answer: bool) -> AttachDevice:
@@ -53,6 +53,7 @@ def to_worker(entry: ProgramEntry, *, again: bool) -> AttachProgram:
         hooks=entry.fds.get("hooks", ()),
         fallback=_optional(entry, "fallback"),
         tcp_tables=entry.fds.get("tcp_tables", ()),
+        signal_tracer=_optional(entry, SIGNAL_TRACER),
     )
 
 

@@ -44,6 +44,7 @@ from appswitch.switch.supervisor.orphanage import Orphanage
 from appswitch.switch.supervisor.ownership import Ownership
 from appswitch.switch.supervisor.sandboxes import SandboxTracker
 from appswitch.switch.supervisor.shutdown import Shutdown
+from appswitch.switch.supervisor.signal_tracers import SignalTracers
 from appswitch.switch.supervisor.starting import StartingPrograms
 from appswitch.switch.supervisor.tagging import Tagging
 from appswitch.switch.supervisor.takeover import Takeovers
@@ -74,6 +75,7 @@ class Programs:
         self.launched = 0
         self.starting = StartingPrograms(self._loop, self._relay, self._on_ready)
         self.tracers = Tracers(context, self._on_traced)
+        self._signal_tracers = SignalTracers(context, self._save, self._on_traced)
         orphanage = Orphanage(context)
         self.kernel = kernel_programs.KernelPrograms(context, orphanage.hooks)
         self.tagging = Tagging(context, self.kernel, self._save, lambda entries: self.sandboxes.retagged(entries))
@@ -97,6 +99,7 @@ class Programs:
         self.takeovers.resume()
         for entry in self._registry.entries.values():
             self._loop.watch(entry.listener, 0, partial(self._on_listener, entry))
+            self._signal_tracers.resume(entry)
 
     def sync_table(self) -> None:
         """Make the table list exactly these programs. A crash may have left it in the middle of a change."""
@@ -125,6 +128,7 @@ class Programs:
             "resolv_conf": self._run_dir.resolv_conf,
             "label": entry.identity.name_or_address,
             "warnings": warnings,
+            "traps_debuggers": entry.options.allows_signal_tracer,
         }
         if not self._control.reply(client, reply):
             self._control.drop(client)
@@ -254,12 +258,16 @@ class Programs:
         self.takeovers.on_attach(entry)
         shared = is_on_other_hosts or len(self._registry.sharing(entry.identity.vip)) > 1
         has_hooks = "hooks" in entry.fds  # BPF programs of `--generator kernel`, whose maps the compiler writes
-        helpers = ("compiler",) if has_hooks else ("tracer",) if traced else ()
+        helpers: tuple[str, ...] = ("compiler",) if has_hooks else ()
+        if traced or entry.wants_signal_tracer:
+            helpers += ("tracer",)
         self.starting.wait(entry.number, client, shared=shared, also=helpers)
         if has_hooks:
             self.kernel.when_compiled(partial(self.starting.on_attached, entry.number, "compiler"))
         self._attach_to_relay(entry)
         self._attach_to_worker(entry, again=False)
+        if entry.wants_signal_tracer:
+            self._signal_tracers.start(entry)
         self.focus.on_change([entry])
         log.debug("program %d of user %d is %s", entry.number, entry.identity.uid, entry.identity.label)
 
@@ -340,6 +348,7 @@ class Programs:
         self._worker_fds.forget_program(entry.worker, entry.number)
         self._isolation.on_program_exit(entry)
         self.pool.on_program_exit(entry)
+        self._signal_tracers.on_program_exit(entry)
         if (client := self.starting.forget(entry.number)) is not None:
             self._control.drop(client)
         log.debug("program %d (%s) has exited", entry.number, entry.identity.label)
@@ -414,6 +423,8 @@ class Programs:
                 self.starting.on_attached(number, "relay" if child is self._relay else "worker")
             case messages.ClaimListeners(number) if entry := self._registry.entries.get(number):
                 self.takeovers.on_claim(entry)
+            case messages.CallInterrupted(number, tid, call) if entry := self._registry.entries.get(number):
+                self._signal_tracers.on_interrupted(entry, tid, call)
             case messages.Synchronized(request):
                 self.focus.barrier.on_answer(child, request)
             case messages.Compiled(request):
