@@ -55,6 +55,8 @@ containernetworking-plugins  -
 chromium        chromium
 chromium-driver chromedriver
 prometheus      promtool
+nats-server     nats-server
+pgbouncer       pgbouncer
 procps          ps
 git             git
 python3-pip     -
@@ -66,7 +68,7 @@ systemd         systemd-analyze
 '
 services='nginx redis-server iperf3 serf postgresql haproxy apache2 apache-htcacheclean mariadb
   memcached nats-server ssh rsync vsftpd named inetutils-inetd epmd docker containerd podman podman-restart podman-auto-update
-  cni-dhcp prometheus nftables stunnel4 php8.2-fpm php8.3-fpm php8.4-fpm phpsessionclean'
+  cni-dhcp pgbouncer prometheus nftables stunnel4 php8.2-fpm php8.3-fpm php8.4-fpm phpsessionclean'
 
 say() { printf '%s\n' "$*" >&2; }
 

@@ -58,6 +58,8 @@ _PACKAGES = {
     "chromedriver": "chromium-driver",
     "promtool": "prometheus",
     "prometheus": "prometheus",
+    "nats-server": "nats-server",
+    "pgbouncer": "pgbouncer",
     "zsh": "zsh",
     "fish": "fish",
     "groff": "groff-base",
@@ -69,7 +71,7 @@ _QUICK_PACKAGES = {"gcc", "curl", "iproute2", "nftables", "busybox-static", "uti
 quick_only = False
 
 #: The commit of each released version. Today's code must work with all of them.
-RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1", "0.3.0": "4661bc3"}
+RELEASES = {"0.1.0": "32d0972", "0.2.0": "e2056b1", "0.3.0": "4661bc3", "0.4.0": "0da0c85"}
 NO_RELEASED = f"the released version (this copy's history lacks {RELEASES['0.1.0']})"
 
 

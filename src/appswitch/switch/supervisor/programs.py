@@ -27,7 +27,7 @@ from appswitch.model.identity import Refusal
 from appswitch.model.policy.groups import group_typo_warnings
 from appswitch.model.service import TCP, program_of
 from appswitch.model.virtual_ip import resolver_address
-from appswitch.switch import published_ports, unit_filters
+from appswitch.switch import instance_addresses, published_ports, unit_filters
 from appswitch.switch.policy import exchange, owners, users
 from appswitch.switch.program_request import ProgramRequest, check_request, option_warnings
 from appswitch.switch.registry import ProgramEntry
@@ -114,6 +114,8 @@ class Programs:
             for vip in {*table.claims_of_host(""), *(entry.identity.vip for entry in entries.values())}:
                 table.set_claims(vip, self._registry.claims(vip))
             self.sandboxes.update_all(table)
+            for entry in instance_addresses.restore(table, self._registry):
+                self._save(entry)
 
     # Requests
 
@@ -124,6 +126,7 @@ class Programs:
             "id": entry.number,
             "vip": unpack(entry.identity.vip),
             "addresses": [unpack(entry.identity.vip)],
+            "hostname_address": entry.own_address,
             "nameserver": self.nameserver,
             "resolv_conf": self._run_dir.resolv_conf,
             "label": entry.identity.name_or_address,
@@ -187,7 +190,13 @@ class Programs:
             raise Refusal(
                 f"the switch cannot record the user ({error.strerror}): free space in {self._run_dir}, then try again"
             ) from None
-        return self._registry.claim(request, uid=uid, pid=pid, hosts=table if self._cluster.is_member else None)
+        return self._registry.claim(
+            request,
+            uid=uid,
+            pid=pid,
+            hosts=table if self._cluster.is_member else None,
+            is_instance_address=partial(instance_addresses.is_assigned, table, self._registry),
+        )
 
     def _complete(self, table: Table, entry: ProgramEntry, client_uid: int) -> list[str]:
         """Add a container's tags, check the result, and return warnings. A Refusal releases the identity."""
@@ -195,6 +204,7 @@ class Programs:
             kernel_programs.check(entry, client_uid)
             warnings = self.sandboxes.complete(entry)
             owners.check_program(table, entry)
+            instance_addresses.assign_to_new(table, self._registry, entry)
             return warnings
         except Refusal:
             self._registry.release(entry.number)
@@ -239,6 +249,7 @@ class Programs:
                 if not users.publish_local(table, [entry.identity.uid]) and exchange.head_of(table).current:
                     changes.wake(self._run_dir.table, exchange.HEAD)  # another process looks up the user's name
                 table.put_program(entry.number, entry.record())
+                instance_addresses.publish(table, entry)  # first, or its hostname would briefly be balanced
                 table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
                 self.sandboxes.update_for(table, entry)
                 is_on_other_hosts = any(claim.host for claim in table.claims(entry.identity.vip))
@@ -363,6 +374,7 @@ class Programs:
                 try:
                     table.delete_program(entry.number)
                     table.set_claims(entry.identity.vip, self._registry.claims(entry.identity.vip))
+                    instance_addresses.withdraw(table, entry)
                     self.sandboxes.update_for(table, entry)
                 except OSError as error:
                     log.error(
