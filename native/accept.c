@@ -66,9 +66,11 @@ static bool answer_accept(const struct call *call, Object waiter, Object listene
     if (!error) {
         if (flags & SOCK_NONBLOCK)
             fcntl(end, F_SETFL, O_NONBLOCK);
-        error = call_hand_over(call, end, flags & SOCK_CLOEXEC);
+        error = call_answer_with_socket(call, listener, end, cookie, flags & SOCK_CLOEXEC);
     }
-    if (error && !is_cancelled(error))
+    if (is_cancelled(error))
+        call_interrupted(call, ENOENT);
+    else if (error)
         call_answer(call, dropped ? error : EMFILE);
     if (waiter)
         waiter_answered(waiter);
@@ -89,7 +91,7 @@ void give_to_waiter(Object listener, Object waiter, int end, const struct note *
 {
     struct call call = call_from(GET(waiter, program), GET(waiter, call));
     bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
-    if (!ours || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
+    if (!ours || IS(call.program, strays) || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
         !answer_accept(&call, waiter, listener, end, note))
         PYTHON(deliver_established, core.worker, listener, integer(end), note_object(note));
 }
@@ -150,7 +152,7 @@ bool handle_accept(struct call *call)
 {
     int flags = flags_of(call), sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object listener = lookup(core.listeners_by_cookie, cookie_of(sock));
-    if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC) ||
+    if (!listener || flags & ~(SOCK_NONBLOCK | SOCK_CLOEXEC) || IS(call->program, strays) ||
         GET_INT(listener, program) != GET_INT(call->program, number))
         return false;
     Object thread = caller_thread(call), call_site = lookup(GET(listener, accepted_by), thread);
@@ -165,11 +167,9 @@ bool handle_accept(struct call *call)
         return false;
     if (events)
         return can_dequeue(sock) && accept_from_queue(call, listener, sock);
-    if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK) {
-        close_now(sock);
+    if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK)
         call_answer(call, EAGAIN);
-    } else {
+    else
         waiter_park(call, listener, sock);
-    }
     return true;
 }

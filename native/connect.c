@@ -75,8 +75,8 @@ static bool confirm(const struct attempt *attempt, Object end)
     if (GET_INT(end, kind) != UNIX || IS(end, closed) || !IS(end, in_progress) ||
         contains(FINAL(GET(core.worker, connecting)), attempt->cookie) || poll_readable(attempt->sock, 0) & POLLERR)
         return false;
-    close_now(attempt->sock);
-    SET(end, in_progress, boolean(!call_answer(attempt->call, 0)));
+    SET(end, in_progress, Py_False);
+    call_answer(attempt->call, 0);
     return true;
 }
 
@@ -99,7 +99,8 @@ bool handle_connect(struct call *call)
         .epoll = -1,
         .started_at = since_boot(),
     };
-    if (is_link_local(attempt.note.server))
+    if (is_link_local(attempt.note.server) ||
+        contains(GET(GET(call->program, interruptions), connects), caller_thread(call)))
         return false;
     attempt.sock = caller_copy(call, attempt.number);
     attempt.cookie = cookie_of(attempt.sock);

@@ -87,11 +87,19 @@ union address {
 /* notify.c: receives and answers trapped calls. Each function returns false, or an errno, on failure. */
 bool call_receive(struct call *);
 bool call_is_pending(const struct call *);
-bool call_answer(const struct call *, int error);
-void call_continue(const struct call *);
+bool call_send(const struct call *, int value, int error);
+bool call_send_continue(const struct call *);
+int call_install(const struct call *, int ours, bool cloexec);
 int call_replace(const struct call *, int ours, int number, bool cloexec);
 int call_hand_over(const struct call *, int ours, bool cloexec);
 static inline bool is_cancelled(int error) { return error == ENOENT || error == ESRCH || error == EINPROGRESS; }
+
+/* answers.c: sends answers after the current event. */
+void call_answer(const struct call *, int error);
+void call_continue(const struct call *);
+int call_answer_with_socket(const struct call *, Object listener, int ours, Object cookie, bool cloexec);
+void call_interrupted(const struct call *, int error);
+void answers_send(void);
 
 /* caller.c: accesses the calling thread's memory and descriptors. */
 Object call_object(const struct call *);
@@ -222,7 +230,7 @@ Object touched_copy_to_unix(const struct attempt *, int ours);
 bool connect_unix_socket(const struct call *, const union address *, size_t size);
 
 /* handshakes.c */
-void answer_connected(const struct attempt *, Object end, int ours);
+void answer_connected(const struct attempt *, int ours);
 bool handshake_begin(const struct attempt *, Object end, int ours);
 bool handshake_park(const struct attempt *, Object end, int ours);
 bool handshake_settle(Object cookie, int sock);

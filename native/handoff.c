@@ -29,7 +29,7 @@ int carrier_open(Object row)
     return carrier;
 }
 
-/* Send the server's socket over a carrier. Return false if the listener was closed meanwhile. */
+/* Send the server's socket over a carrier, and close it. Return false, and keep it, if the listener has closed. */
 bool carrier_send(int carrier, int end, const struct note *note)
 {
     if (note->kind == TCP)
@@ -43,14 +43,14 @@ bool carrier_send(int carrier, int end, const struct note *note)
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
     bool sent = sendmsg(carrier, &message, MSG_NOSIGNAL) >= 0;
+    if (sent)
+        close_now(end);
     close_now(carrier);
     return sent;
 }
 
-static bool is_from_switch(int carrier)
+static bool is_from_switch(struct ucred peer)
 {
-    struct ucred peer;
-    checked(getsockopt(carrier, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}));
     return peer.uid == core.uid &&
            (peer.pid == core.pid || contains(GET(GET(core.worker, peers), _pids), integer(peer.pid)));
 }
@@ -76,7 +76,9 @@ int carrier_receive(int carrier, struct note *note)
     struct iovec data = {note, sizeof *note};
     struct msghdr message = {
         .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
-    if (!is_from_switch(carrier))
+    struct ucred peer;
+    checked(getsockopt(carrier, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}));
+    if (!is_from_switch(peer))
         return receive_in_python(carrier, note);
     ssize_t size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
     if (size < 0 && errno == EAGAIN) { /* another worker has connected, but not yet sent */
@@ -97,6 +99,8 @@ int carrier_receive(int carrier, struct note *note)
         return -1;
     if (end < 0)
         return is_true(METHOD(GET(core.worker, receiver), is_connection, integer(carrier))) ? carrier : -1;
+    if (peer.pid != core.pid) /* wait until the sender has closed its copy */
+        poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)));
     if (note->word)
         checked(recv(end, &(char){0}, 1, MSG_DONTWAIT));
     note->word = 0;

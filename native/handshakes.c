@@ -24,14 +24,12 @@ static int confirm_connect(int sock, int family)
     return connect(sock, &zero_address.any, sizeof zero_address.v6) ? errno : 0;
 }
 
-/* Answer a connect() whose socket has just been connected, and close our copy first. */
-void answer_connected(const struct attempt *attempt, Object end, int ours)
+/* Answer a connect() whose socket has just been connected. */
+void answer_connected(const struct attempt *attempt, int ours)
 {
     int error = attempt->nonblocking ? EINPROGRESS : confirm_connect(ours, attempt->family);
-    close_now(ours);
     flow_record(attempt, error);
-    if (!call_answer(attempt->call, error) && !error)
-        SET(end, in_progress, Py_True); /* the call was interrupted; its restart returns 0 */
+    call_answer(attempt->call, error);
 }
 
 /* Watch the handshake: for failure only, unless a call is blocked on it. Return NULL if the kernel refuses the watch.
@@ -75,7 +73,7 @@ bool handshake_begin(const struct attempt *attempt, Object end, int ours)
         if (attempt_can_fail_over(attempt) ? !watch_handshake(attempt, end, ours)
                                            : now() >= as_float(GET(peer, _next_check_at)))
             return false;
-        answer_connected(attempt, end, ours);
+        answer_connected(attempt, ours);
         return true;
     }
     return handshake_park(attempt, end, ours);
@@ -121,7 +119,8 @@ bool handshake_connect_again(const struct attempt *attempt, Object end)
         !is_connected(attempt->sock) || !handshake_settle(attempt->cookie, attempt->sock))
         return false;
     int error = confirm_connect(attempt->sock, (int)GET_INT(end, family));
-    close_now(attempt->sock);
+    if (error == EISCONN)
+        return false; /* this may be the restart of the first call (trap/calls/restarts.py) */
     call_answer(attempt->call, error);
     return true;
 }
@@ -150,7 +149,7 @@ static void finish(void *argument)
         .note.kind = (uint8_t)GET_INT(end, kind),
     };
     call_unpark(waiter);
-    answer_connected(&attempt, end, ours);
+    answer_connected(&attempt, ours);
     waiter_answered(waiter);
 }
 

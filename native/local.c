@@ -23,7 +23,6 @@ static void deliver(const struct attempt *attempt, int theirs, const struct note
     else if (!carrier_send(attempt->carrier, theirs, note)) /* the listener has just closed */
         PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs), note_object(note),
                boolean(note->word));
-    close_now(theirs);
 }
 
 static void fail(const struct attempt *attempt, int error)
@@ -140,13 +139,11 @@ static void over_tcp(struct attempt *attempt)
         fail(attempt, error);
         return;
     }
-    Object end = attempt_add_end(attempt, attempt->cookie, NULL);
+    attempt_add_end(attempt, attempt->cookie, NULL);
     deliver(attempt, theirs, &attempt->note);
-    close_now(attempt->sock);
     count(OVER_TCP);
     flow_record(attempt, 0);
-    if (!call_answer(call, error) && !error)
-        SET(end, in_progress, Py_True); /* the call was interrupted; its restart returns 0 */
+    call_answer(call, error);
 }
 
 /* The Unix pair */
@@ -215,10 +212,8 @@ static bool over_unix(struct attempt *attempt)
     end_connected(end);
     count(OVER_UNIX);
     flow_record(attempt, 0);
-    if (attempt->nonblocking)
-        call_answer(call, EINPROGRESS);
-    else if (call_answer(call, 0))
-        SET(end, in_progress, Py_False);
+    SET(end, in_progress, boolean(attempt->nonblocking));
+    call_answer(call, attempt->nonblocking ? EINPROGRESS : 0);
     return true;
 }
 

@@ -119,6 +119,7 @@ static void run_callback(void *argument)
     } else if (loop->event.data.fd == core.handshakes_epoll) {
         handshakes_serve();
     }
+    answers_send();
     if (python_entries != entries)
         count(PYTHON_EVENTS);
 }
@@ -144,6 +145,7 @@ static void serve_program(void *argument)
         METHOD(core.listeners, sweep_soon);
     if (!answer_call(&call))
         CALL(loop->answer_in_python, call.program, call_object(&call));
+    answers_send();
     core.pending_slots[0] = 0;
     if (*core.counters[TRAPS] % CALLS_PER_SAMPLE == 0)
         UPKEEP(FINAL(GET(core.worker, wake_ups)), sample, call.program, caller_thread(&call));

@@ -59,12 +59,17 @@ static Object run(Object arguments)
 static Object answer(Object arguments)
 {
     struct call call = call_from(item(arguments, 0), item(arguments, 1));
-    return boolean(answer_call(&call));
+    bool is_answered = answer_call(&call);
+    answers_send();
+    return boolean(is_answered);
 }
+
+static void take_arrival(void *arguments) { accept_arrival(item(arguments, 0), item(arguments, 2)); }
 
 static Object arrive(Object arguments)
 {
-    accept_arrival(item(arguments, 0), item(arguments, 2));
+    guarded(take_arrival, arguments);
+    answers_send();
     return Py_None;
 }
 

@@ -13,13 +13,15 @@
         X(counters) X(decide) X(decisions) X(ends) X(events) X(failed) X(flows) X(handshakes) X(hosts) \
         X(is_only_worker) X(last_reference) X(listeners) \
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
-        X(wake_ups) \
+        X(wake_ups) X(pending_installs) \
+    CLASS(PendingInstalls) X(_map) \
+    CLASS(Interruptions) X(connects) X(errors) X(expected_until) X(note) \
     CLASS(WakeUps) X(sample) \
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
-        X(report) \
+        X(report) X(send_answers) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
-        X(connection_ports) X(engine) X(signal_tracer) X(touched_log) \
+        X(connection_ports) X(engine) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \
@@ -98,7 +100,7 @@
         X(wrap_socket) X(at_accept) X(exchange_dups) X(follow_remote) X(continue_remote) X(host_family) X(inherit) X(dies_of_sigpipe) \
         X(wait_target) X(memory) X(never_lent) X(pattern) X(put_back) X(real_address) X(remote_options) X(swap_dups) \
         X(deliver_established) X(unix_is_wanted) X(unix_options) X(wait_in_accept) X(SeccompGenerator) \
-        X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(Translate)
+        X(ARRIVAL_MS) X(Handshake) X(scope_of) X(put_in_queue) X(queued_answers) X(take_back) X(Translate)
 
 #define SKIP(...)
 /* The strings that the core interns: attributes, and the transports of flows. A name may occur several times. */

@@ -52,7 +52,6 @@ bool handle_setsockopt(struct call *call)
             return false;
         touched_add(call->program, cookie, INT_ARGUMENT(call, 2));
     }
-    close_now(sock);
     if (!end || GET_INT(end, kind) != UNIX)
         return leave_to_kernel(call);
     Object value = value_after(call, end);
@@ -68,6 +67,8 @@ bool handle_setsockopt(struct call *call)
  */
 static bool error_is_native(const struct call *call)
 {
+    if (contains(GET(GET(call->program, interruptions), errors), caller_thread(call)))
+        return false;
     Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
            remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
            background = FINAL(GET(core.worker, background));
@@ -75,9 +76,7 @@ static bool error_is_native(const struct call *call)
         return true;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object cookie = cookie_of(sock);
-    bool native = !contains(held, cookie) && !contains(background, cookie) && handshake_settle(cookie, sock);
-    close_now(sock);
-    return native;
+    return !contains(held, cookie) && !contains(background, cookie) && handshake_settle(cookie, sock);
 }
 
 bool handle_getsockopt(struct call *call)
@@ -88,7 +87,6 @@ bool handle_getsockopt(struct call *call)
         return false;
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     Object end = lookup(core.ends_by_cookie, cookie_of(sock));
-    close_now(sock);
     if (!end)
         return false;
     if (GET_INT(end, kind) != UNIX)
@@ -99,7 +97,9 @@ bool handle_getsockopt(struct call *call)
     size_t size;
     const char *data = as_bytes(value, &size);
     int error = caller_write_value(call, data, size);
-    if (!is_cancelled(error))
+    if (is_cancelled(error))
+        call_interrupted(call, ENOENT);
+    else
         call_answer(call, error);
     return true;
 }

@@ -165,10 +165,9 @@ bool connect_outside(struct attempt *attempt)
     Object end = attempt_exchange(attempt, ours);
     count(TO_OUTSIDE);
     if (attempt->nonblocking || !error) { /* with TCP_FASTOPEN_CONNECT, connect() returns 0 at once */
-        close_now(ours);
         call_answer(call, attempt->nonblocking ? EINPROGRESS : 0);
     } else if (is_connected(ours)) {
-        answer_connected(attempt, end, ours);
+        answer_connected(attempt, ours);
     } else if (!handshake_park(attempt, end, ours)) {
         PYTHON(wait_for_egress, core.worker, call->program, call_object(call), integer(ours), attempt->reach,
                unsigned_integer(attempt->started_at));
@@ -195,7 +194,6 @@ bool pass_outside_option(struct call *call)
     Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
     if (!end || GET_INT(end, kind) != EGRESS || contains(FINAL(GET(core.worker, background)), cookie))
         return false;
-    close_now(sock);
     call_continue(call);
     return true;
 }

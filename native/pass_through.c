@@ -42,7 +42,6 @@ bool pass_socket(const struct call *call, int sock)
 {
     if (!(kind_of(sock) & passing_kinds(call->raw.data.nr)) || !is_own_socket(call->program, sock))
         return false;
-    close_now(sock);
     call_continue(call);
     return true;
 }

@@ -61,7 +61,7 @@ bool connect_remote(struct attempt *attempt)
     Object end = attempt_exchange(attempt, ours);
     count(TO_REMOTE);
     if (state != TCP_SYN_SENT)
-        answer_connected(attempt, end, ours);
+        answer_connected(attempt, ours);
     else if (!handshake_begin(attempt, end, ours))
         PYTHON(follow_remote, core.worker, call->program, call_object(call), attempt->rows, end, integer(disown(ours)),
                boolean(attempt->nonblocking), attempt->reach, unsigned_integer(attempt->started_at),

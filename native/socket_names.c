@@ -5,9 +5,10 @@ static bool answer_with_name(const struct call *call, int sock, Object record, O
 {
     struct name answer = name_from(item(name, 0), item(name, 1));
     uint32_t scope = name_scope(call->program, sock, answer);
-    close_now(sock);
     int error = caller_write_name(call, (int)GET_INT(record, family), answer, scope);
-    if (!is_cancelled(error))
+    if (is_cancelled(error))
+        call_interrupted(call, ENOENT);
+    else
         call_answer(call, error);
     return true;
 }

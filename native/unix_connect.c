@@ -14,7 +14,6 @@ bool connect_unix_socket(const struct call *call, const union address *address, 
     int sock = caller_copy(call, INT_ARGUMENT(call, 0));
     if (int_option(sock, SOL_SOCKET, SO_DOMAIN) != AF_UNIX || !is_own_socket(call->program, sock))
         return false;
-    close_now(sock);
     size_t start = offsetof(struct sockaddr_un, sun_path);
     const char *path = (const char *)address + start;
     Object options = GET(call->program, options);

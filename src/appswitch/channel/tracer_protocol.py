@@ -19,6 +19,8 @@ HELLO = 0
 ANSWER, PROCEED = 1, 2
 #: Both install a descriptor and get a `RESULT`. REPLACE puts it at number `value`; HAND_OVER makes the call return it.
 REPLACE, HAND_OVER = 3, 4
+#: With this `value`, HAND_OVER waits for an ANSWER, so that the worker can close its copy. Older tracers do not wait.
+AWAIT_ANSWER = 1
 #: The worker did not wait for the result of the request with this serial number. If that failed, the call must fail.
 UNAWAITED = 5
 #: UNAWAITED with this serial number, which no installation has, means that the call has begun to wait for an event.

@@ -172,5 +172,5 @@ class _IngressDialer(Dialer):
             tcp.reset_on_close(self._sock)
             note = handoff.Note(INGRESS, *self._client, server_address(row, self._client[0]), row.port)
             handoff.send(channel, self._sock.fileno(), note)
-        self._sock.close()
+            self._sock.close()
         return True

@@ -35,6 +35,7 @@ _LAYOUT = (
     if arch.MACHINE == "aarch64"
     else _Layout(27, (14, 13, 12, 7, 9, 8), result=10, ip=16, sp=19, number=10, current=15, instruction_size=2)
 )
+INSTRUCTION_SIZE = _LAYOUT.instruction_size
 # A tracer has one thread, so one buffer of each kind is enough.
 _buffer, _current = ctypes.create_string_buffer(8 * _LAYOUT.words), ctypes.c_int()
 _bytes = memoryview(_buffer).cast("B")

@@ -146,18 +146,28 @@ def _send(listener: int, call_id: int, value: int, error: int, flags: int) -> bo
 
 def replace_fd(listener: int, call_id: int, source: int, target: int, cloexec: bool) -> None:
     """Install our descriptor `source` as the caller's descriptor `target`. The call must still be answered."""
-    flags = os.O_CLOEXEC if cloexec else 0
-    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SETFD, source, target, flags)
-    fcntl.ioctl(listener, _ADDFD, _addfd_request)
+    _add_fd(listener, call_id, _ADDFD_SETFD, source, target, cloexec)
 
 
-def hand_over(listener: int, call_id: int, source: int, cloexec: bool) -> int:
-    """Atomically give the caller a new descriptor and answer the call with its number. Return that number.
+def add_fd(listener: int, call_id: int, source: int, cloexec: bool) -> int:
+    """Give the caller a new descriptor, and return its number. The call must still be answered.
 
-    Raises OSError: ENOENT or ESRCH if the call is gone and nothing was installed, or EMFILE at the caller's limit. A
-    signal must not interrupt this, or the kernel answers the call with 0 and installs nothing. A separate ADDFD and
-    SEND would leak the descriptor if a signal races with the answer: SEND succeeds, but the caller never gets it.
+    Raises OSError: ENOENT or ESRCH if the call is gone and nothing was installed, or EMFILE at the caller's limit.
     """
-    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, _ADDFD_SEND, source, 0, os.O_CLOEXEC if cloexec else 0)
+    return _add_fd(listener, call_id, 0, source, 0, cloexec)
+
+
+def hand_over(listener: int, call_id: int, source: int, cloexec: bool, target: int = -1) -> int:
+    """Like `add_fd`, but atomically answer the call with the number, which is `target` unless that is negative.
+
+    A signal must not interrupt this, or the kernel answers the call with 0 and installs nothing. Only this answer is
+    certain to arrive: if a signal races with `answer`, that can succeed although the caller never gets it.
+    """
+    flags = _ADDFD_SEND if target < 0 else _ADDFD_SEND | _ADDFD_SETFD
+    return _add_fd(listener, call_id, flags, source, max(target, 0), cloexec)
+
+
+def _add_fd(listener: int, call_id: int, flags: int, source: int, target: int, cloexec: bool) -> int:
+    _ADDFD_REQUEST.pack_into(_addfd_request, 0, call_id, flags, source, target, os.O_CLOEXEC if cloexec else 0)
     number: int = fcntl.ioctl(listener, _ADDFD, _addfd_request)
     return number

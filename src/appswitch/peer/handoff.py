@@ -35,7 +35,7 @@ SEND_BUFFER = 4 << 20
 _NOTE = struct.Struct("!B16sH16sHQ")  # the fields of `Note`
 _ANCILLARY = socket.CMSG_SPACE(4)
 _CREDENTIALS = struct.Struct("iII")
-ARRIVAL_MS = 20  # enough for another worker to get from connect() to sendmsg(), unless it is delayed
+ARRIVAL_MS = 20  # enough for another worker to get from connect() to sendmsg() or on to close(), unless it is delayed
 # These are plain ints, because operations on the enums of `socket` cost microseconds.
 _NO_WAIT = int(socket.MSG_DONTWAIT | socket.MSG_CMSG_CLOEXEC)
 _PEEK, _CONTROL_TRUNCATED = int(socket.MSG_PEEK), int(socket.MSG_CTRUNC)
@@ -131,12 +131,14 @@ def reset_unless_accepted(client: _socket.socket, note: Note) -> Note:
 
 
 def send(carrier: _socket.socket, end: int, note: Note) -> None:
-    """Send the server's end and the note on the carrier, and close the carrier."""
+    """Send the server's end and the note on the carrier. The caller must close the end first, and then the carrier.
+
+    The receiver waits for that, so that the server's close() is the end's last one.
+    """
     if note.kind == TCP:
         # Until it is accepted, closing the listener must reset the connection, as it does natively.
         view(end).setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, RESET_AT_CLOSE)
     carrier.sendmsg([_NOTE.pack(*note)], [(socket.SOL_SOCKET, socket.SCM_RIGHTS, end.to_bytes(4, "little"))])
-    carrier.close()
 
 
 class Receiver:
@@ -170,6 +172,7 @@ class Receiver:
             note, passed_fd = received
             if passed_fd >= 0:
                 end = passed_fd
+                _await_sender(carrier)
                 if note.marker:
                     view(end).recv(1, _NO_WAIT)
                     note = note._replace(marker=0)
@@ -213,6 +216,14 @@ def _read_note(carrier: _socket.socket) -> tuple[Note, int] | None:
     if len(data) != _NOTE.size:
         return None
     return Note(*_NOTE.unpack(data)), int.from_bytes(ancillary[0][2][:4], "little") if ancillary else -1
+
+
+def _await_sender(carrier: _socket.socket) -> None:
+    """Wait briefly until another process has closed the carrier, and so its copy of the end."""
+    if not poll_now(carrier.fileno()):
+        pid, _, _ = _CREDENTIALS.unpack(carrier.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, _CREDENTIALS.size))
+        if pid != os.getpid():
+            wait_readable(carrier.fileno(), ARRIVAL_MS)
 
 
 def _has_queued_descriptors(sock: _socket.socket) -> bool:

@@ -46,7 +46,18 @@ from appswitch.table.history import Writer
 from appswitch.table.option_sets import OptionSets
 from appswitch.table.outside_names import NameDependency
 from appswitch.table.store import Table
-from appswitch.trap import epolls, handshakes, link_local, options, remote_connect, sigpipe, sockets, waiting_calls
+from appswitch.trap import (
+    answers,
+    epolls,
+    handshakes,
+    link_local,
+    new_descriptors,
+    options,
+    remote_connect,
+    sigpipe,
+    sockets,
+    waiting_calls,
+)
 from appswitch.trap import memory as worker_memory
 from appswitch.trap import program as trapped_program
 from appswitch.trap.accepted_sockets import AcceptedSockets
@@ -58,8 +69,10 @@ from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.events import Events
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
+from appswitch.trap.interruptions import Interruptions
 from appswitch.trap.listeners import Listeners
 from appswitch.trap.option_oracle import OptionOracle
+from appswitch.trap.pending_installs import PendingInstalls
 from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import TrappedProgram, as_int, read_options
 from appswitch.trap.table_waiters import TableWaiters
@@ -82,7 +95,7 @@ WaitingCall = waiting_calls.WaitingCall
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
-    OptionSets,
+    OptionSets, Interruptions, PendingInstalls,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),
@@ -132,6 +145,7 @@ prepare_egress = egress_plans.prepare
 record_egress = egress_plans.record
 wait_for_egress = egress_plans.wait
 put_back = accept.put_back
+queued_answers = answers.queued
 deliver_established = accept.deliver_established
 unix_is_wanted = lru_cache(options.unix_is_wanted)
 wait_in_accept = accept.wait
@@ -171,6 +185,13 @@ def put_in_queue(
 ) -> None:
     """Queue a connection whose carrier has failed, at another instance if its listener has closed."""
     full_queue.put(worker, row, server_fd, note._replace(marker=int(has_marker)), client)
+
+
+def take_back(
+    worker: Worker, program: TrappedProgram, call: Call, listener: sockets.Listener, number: int, cookie: int
+) -> None:
+    """Queue a connection again that was installed at `number` for an accept() whose answer was lost."""
+    new_descriptors.on_answered(program, call, number, cookie, partial(accept.take_back, worker, listener), False)
 
 
 def swap_dups(program: TrappedProgram, call: Call, description: bytes, ours: int, holder: int) -> int:

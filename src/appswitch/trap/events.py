@@ -16,6 +16,7 @@ from typing import Final
 from appswitch.linux import epoll, timerfd
 from appswitch.linux.timers import Callback, Timers
 from appswitch.table.counters import Counters
+from appswitch.trap import answers
 
 log = logging.getLogger("appswitch.worker")
 
@@ -104,6 +105,7 @@ class Events(Timers):
         for handle, events in ready:
             if (callback := self._callbacks.get(handle)) is not None:
                 self.guard(callback, events)
+                self.send_answers()
         return ready
 
     def _serve_timers(self) -> float | None:
@@ -115,6 +117,12 @@ class Events(Timers):
         if self._idle and callback != self._reset_watchdog:
             self._on_activity()
         self.guard(callback)
+        self.send_answers()
+
+    def send_answers(self) -> None:
+        """Send the queued answers. Call this after each event, when its handler has closed its descriptors."""
+        while answers.queued:
+            self.guard(answers.queued.popleft())
 
     def _on_activity(self) -> None:
         """Leave the idle state, and start the watchdog's timer."""

@@ -35,7 +35,7 @@ from appswitch.model.wait_budget import WaitBudget
 from appswitch.table import end_index
 from appswitch.table.counters import Counters
 from appswitch.table.ends import INITIAL_SIZE, TCP
-from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, waiting_calls
+from appswitch.trap import accepted_sockets, core, core_support, handover, inheritance, new_descriptors, waiting_calls
 from appswitch.trap.call_state import CallState
 from appswitch.trap.calls import HANDLERS, accept, detached_route, socket_32_bits
 from appswitch.trap.engine_network import EngineNetwork
@@ -126,6 +126,7 @@ class WorkerLoop:
     def _exit(self) -> NoReturn:
         for connect in list(self._worker.background.values()):
             self._events.guard(connect.splice)  # the gateway relays it; the next worker recovers only pending ones
+        self._events.send_answers()
         self._events.guard(handover.save, self._worker, self._supervisor, self._arrivals, self._published, self._opened)
         self._events.guard(self._call_state.save)
         os._exit(0)
@@ -168,6 +169,7 @@ class WorkerLoop:
         worker.counters.add("traps")
         worker.listeners.sweep_soon()
         self._answer(program, call)
+        self._events.send_answers()
         worker.pending.end()
 
     def _answer(self, program: TrappedProgram, call: Call) -> None:
@@ -182,6 +184,7 @@ class WorkerLoop:
         except EOFError:  # the supervisor is gone, so no worker will replace this one
             for connect in list(self._worker.background.values()):
                 self._events.guard(connect.fail, errno.ECONNREFUSED)
+            self._events.send_answers()
             os._exit(0)
         except codec.MissingDescriptors:
             self._worker.handle_fd_shortage(OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
@@ -309,7 +312,8 @@ class WorkerLoop:
         self._events.guard(detached_route.recover, self._worker, program, self._placeholders)
         for fd, data in undelivered:
             self._events.guard(handover.resume, self._worker, self._arrivals, self._opened, fd, data)
-        self._restart_calls(self._worker.pending.left_over())
+        new_descriptors.recover(self._worker, program)
+        self._restart_calls(self._worker.pending.left_over(self._worker.pending_installs.left_over_threads()))
         if program.generator.has_unanswered():
             # The previous worker died before it could record this call's thread.
             self._restart_calls(program.threads())

@@ -11,6 +11,7 @@ import os
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
+from functools import partial
 from socket import SOL_SOCKET, socket
 from typing import Protocol
 
@@ -21,9 +22,11 @@ from appswitch.linux.sockopt import SO_COOKIE, SO_NETNS_COOKIE
 from appswitch.linux.view import View, release, view
 from appswitch.model.identity import Identity
 from appswitch.model.routing import granting
+from appswitch.trap import answers
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.epolls import Epolls
 from appswitch.trap.generators import Generator
+from appswitch.trap.interruptions import Interruptions
 from appswitch.trap.options import ProgramOptions
 from appswitch.trap.port_range import open_range
 
@@ -101,8 +104,8 @@ class TrappedProgram:
 
     # The C extension (native/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
-                 "connection_ports", "epolls", "generator", "identity", "number", "options", "refused",
-                 "touched")  # fmt: skip
+                 "connection_ports", "epolls", "generator", "identity", "interruptions", "number", "options",
+                 "refused", "strays", "touched")  # fmt: skip
 
     def __init__(
         self,
@@ -144,7 +147,10 @@ class TrappedProgram:
         self.members = {number}
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
         self.explained_ports: set[int] = set()
-        #: Sockets that we bound to an ephemeral port for a call that was interrupted before its answer.
+        self.interruptions = Interruptions()
+        #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).
+        self.strays: dict[tuple[int, int], int] = {}
+        #: Sockets that we bound for a call that was interrupted before its answer.
         self.bound_unanswered: set[int] = set()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
         self.requested_reset: set[int] = set()
@@ -351,15 +357,30 @@ class TrappedProgram:
 
     # answers ----------------------------------------------------------------------------------------
 
-    def reply(self, call: Call, value: int = 0) -> bool:
-        return self.generator.reply(call, value)
+    # These are sent after the current event (`trap.answers`).
 
-    def fail(self, call: Call, code: int) -> bool:
-        return self.generator.reply(call, 0, code)
+    def reply(self, call: Call, value: int = 0, then: Callable[[bool], object] | None = None) -> None:
+        """Answer with a value. `then` is told whether the thread was still waiting for it."""
+        answers.queued.append(partial(self._send, call, value, 0, then))
 
-    def proceed(self, call: Call) -> bool:
+    def fail(self, call: Call, code: int) -> None:
+        """Answer with an errno, or with success if it is 0."""
+        answers.queued.append(partial(self._send, call, 0, code, None))
+
+    def proceed(self, call: Call) -> None:
         """Let the kernel execute the call. That is safe for non-sockets, and in the program's empty namespace."""
-        return self.generator.proceed(call)
+        answers.queued.append(partial(self._send_proceed, call))
+
+    def _send(self, call: Call, value: int, code: int, then: Callable[[bool], object] | None) -> None:
+        is_delivered = self.generator.reply(call, value, code)
+        if not is_delivered:
+            self.interruptions.note(call, code)
+        if then is not None:
+            then(is_delivered)
+
+    def _send_proceed(self, call: Call) -> None:
+        if not self.generator.proceed(call):
+            self.interruptions.note(call)
 
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         self.generator.replace(call, ours, number, cloexec)
@@ -373,10 +394,6 @@ class TrappedProgram:
         # The epolls come second, so that a cancelled call changes nothing. Our copy of `old` keeps its items alive.
         for n in numbers:
             self.epolls.move(call, n, old, new)
-
-    def hand_over(self, call: Call, ours: int, cloexec: bool) -> None:
-        """Give the caller a new descriptor, and answer the call with its number."""
-        self.generator.hand_over(call, ours, cloexec)
 
 
 def as_int(value: int) -> int:

@@ -13,8 +13,9 @@ import os
 import select
 import struct
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from dataclasses import dataclass
+from functools import partial
 from socket import SOL_SOCKET
 from typing import Final
 
@@ -61,9 +62,8 @@ class WaitingCall:
         """Set or replace the monotonic deadline. `on_timeout` is a code for `answer`, or a handler for `resume`."""
         self._stop_timer()
         if deadline < math.inf:
-            self._timer = self._pending.events.call_at(
-                deadline, lambda: self.answer(on_timeout) if isinstance(on_timeout, int) else self.resume(on_timeout)
-            )
+            handler = partial(self._send, on_timeout) if isinstance(on_timeout, int) else on_timeout
+            self._timer = self._pending.events.call_at(deadline, partial(self.resume, handler))
 
     def watch(self, fd: int, ready: Callable[[], object], events: int = select.EPOLLIN) -> None:
         """Call `ready` whenever a descriptor is ready while the call is pending."""
@@ -80,12 +80,14 @@ class WaitingCall:
             self.cancel()
         return not self.done
 
-    def answer(self, code: int = 0) -> bool:
-        """Answer with an errno, or with 0. Returns False if the call was no longer pending."""
-        if self.done:
-            return False
-        with self:
-            return self.program.fail(self.call, code) if code else self.program.reply(self.call)
+    def answer(self, code: int = 0) -> None:
+        """Answer with an errno, or with 0, unless the wait has ended."""
+        if not self.done:
+            with self:
+                self._send(code)
+
+    def _send(self, code: int) -> None:
+        self.program.fail(self.call, code)
 
     def resume(self, handler: Callable[[], object]) -> None:
         """Run `handler` if the call is still pending. It must answer the call, or park it again."""
@@ -100,7 +102,7 @@ class WaitingCall:
                 pass
 
     def __enter__(self) -> None:
-        """End the wait. The slot stays until `__exit__`, so a crash before the answer does not lose the call."""
+        """End the wait. The slot stays until `__exit__`, so that the call is found quickly after a crash."""
         self.done = True
         del self._pending.by_thread[self.call.tid]
         self._stop_timer()
@@ -165,9 +167,10 @@ class PendingCalls:
         """Return the thread, the socket's SO_COOKIE and the deadline of each call that `time_out` is to fail."""
         return [(waiting.call.tid, *entry) for waiting, entry in self._deadlines.items()]
 
-    def left_over(self) -> list[int]:
-        """Return the threads that the previous worker left unanswered, on the first call only."""
-        tids, self._left_over = self._left_over, []
+    def left_over(self, excluded: Container[int] = ()) -> list[int]:
+        """Return the threads that the previous worker left unanswered, each only once."""
+        tids = [tid for tid in self._left_over if tid not in excluded]
+        self._left_over = [tid for tid in self._left_over if tid in excluded]
         return tids
 
     def begin(self, tid: int, program: int) -> None:

@@ -51,6 +51,7 @@ from appswitch.trap.memory import MemoryReclaimer
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
+from appswitch.trap.pending_installs import PendingInstalls
 from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.relay_client import RelayClient
@@ -135,6 +136,7 @@ class Worker:
         self.pending: Final = PendingCalls(settings.pending, self.events)  # the calls that are not answered yet
         self.wake_ups: Final = WakeUps(self.events)  # chooses on which processor programs resume
         self.pending_binds = PendingBinds(settings.pending + ".bind")
+        self.pending_installs: Final = PendingInstalls(f"{settings.run_dir}/state/installs-{settings.index}")
         self.compiled_maps = CompiledMaps(self.table, self.pending)  # waits for BPF maps to follow the table
         self.diag = sock_diag.open_socket()
         self.hosts: Final = Hosts()  # this host's cluster membership, and the state of the other hosts

@@ -106,7 +106,7 @@ class Kernel:
     @contextlib.contextmanager
     def in_place(self) -> Iterator[None]:
         """Instead of the real one, for this process."""
-        names = ("valid", "answer", "proceed", "replace_fd", "hand_over")
+        names = ("valid", "answer", "proceed", "replace_fd", "add_fd", "hand_over")
         before = {name: getattr(seccomp, name) for name in names}
         write, ioctl = procmem.write, fcntl.ioctl
         try:
@@ -163,7 +163,7 @@ class Kernel:
         if not self.inhabitant.put(source, target):
             raise OSError(errno.EBADF, "no such number")
 
-    def hand_over(self, listener: int, call_id: int, source: int, cloexec: bool) -> None:
+    def add_fd(self, listener: int, call_id: int, source: int, cloexec: bool) -> int:
         call = self.calls[call_id]
         assert not call.answers, f"handed over after {call.said}"
         if self._served(call_id) is None:
@@ -171,6 +171,14 @@ class Kernel:
         if call.full:
             raise OSError(errno.EMFILE, "its limit")
         self.inhabitant.give(source)
+        return self.inhabitant.numbers[-1]
+
+    def hand_over(self, listener: int, call_id: int, source: int, cloexec: bool, target: int = -1) -> None:
+        if target < 0:
+            self.add_fd(listener, call_id, source, cloexec)
+        else:
+            self.replace_fd(listener, call_id, source, target, cloexec)
+        call = self.calls[call_id]
         call.answers += 1
         call.said.append("descriptor")
 
@@ -425,6 +433,7 @@ class Bench:
         self.worker.handle(self._handlers[name], program, call)
 
     def _turn(self) -> None:
+        self.worker.events.send_answers()
         self.worker.events.wait()
         with contextlib.suppress(BlockingIOError):
             while True:  # the switch keeps nothing, and says that it has let go at once

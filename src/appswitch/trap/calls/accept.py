@@ -12,6 +12,7 @@ import fcntl
 import math
 import os
 import socket
+from functools import partial
 from socket import SOL_SOCKET
 
 from appswitch.linux.arch import NR
@@ -21,7 +22,7 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import END_AT_CLOSE
 from appswitch.table.ends import INGRESS, TCP, UNIX, End, Options
-from appswitch.trap import foreign_listeners, sigpipe
+from appswitch.trap import answers, foreign_listeners, new_descriptors, sigpipe
 from appswitch.trap.bound_ports import allow_rebinding
 from appswitch.trap.calls.listen import MIN_TIMEOUT, adopt
 from appswitch.trap.link_local import encode_name
@@ -34,8 +35,6 @@ from appswitch.trap.waiting_calls import WaitingCall, deadline_of
 from appswitch.trap.worker import Worker
 
 VALID_FLAGS = int(socket.SOCK_NONBLOCK | socket.SOCK_CLOEXEC)
-#: A reply fails with these errors if the call was interrupted, or its thread has exited.
-CANCELLED = (errno.ENOENT, errno.ESRCH, errno.EINPROGRESS)
 _DEFER_ACCEPT = (socket.IPPROTO_TCP, socket.TCP_DEFER_ACCEPT)  # the one option that is not inherited
 #: Seconds before a retry when no descriptor was available for a connection.
 _RETRY_DELAY = 0.1
@@ -75,6 +74,8 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if listener.waiting:
             # A new call from this thread means that its parked one was interrupted.
             worker.listeners.accepting.forget_waiter(listener, call.tid)
+        if program.strays:
+            new_descriptors.vacate_stray(program, call)
         try:
             dequeued = dequeue(worker, sock)
         except ShutDown:
@@ -132,7 +133,7 @@ def deliver(worker: Worker, listener: Listener, server_fd: int, note: Note) -> N
         if answer_waiter(worker, waiter, listener, copy, note):
             return
         os.close(copy)
-    handoff.send(handoff.open_carrier(listener.row.listener), server_fd, note)
+    answers.send_carrier(handoff.open_carrier(listener.row.listener), server_fd, note)
 
 
 def deliver_established(worker: Worker, listener: Listener, server_fd: int, note: Note) -> None:
@@ -161,7 +162,8 @@ def _answer_accept(
         try:
             program.write_sized(call, call.a1, call.a2, encode_name(program, view(server_fd), listener.family, client))
         except FileNotFoundError:
-            return False  # interrupted
+            program.interruptions.note(call)
+            return False
         except (Failure, OSError) as error:
             os.close(server_fd)
             program.fail(call, errno.EINVAL if error.errno == errno.EINVAL else errno.EFAULT)
@@ -175,11 +177,12 @@ def _answer_accept(
     if flags & socket.SOCK_NONBLOCK:
         fcntl.fcntl(server_fd, fcntl.F_SETFL, os.O_NONBLOCK)
     try:
-        program.hand_over(call, server_fd, bool(flags & socket.SOCK_CLOEXEC))
+        cloexec = bool(flags & socket.SOCK_CLOEXEC)
+        new_descriptors.hand_over(worker, program, call, server_fd, cloexec, partial(take_back, worker, listener))
     except OSError as error:
         worker.ends.forget(cookie)
         fcntl.fcntl(server_fd, fcntl.F_SETFL, 0)  # the next accept() may want a blocking socket
-        if error.errno in CANCELLED:
+        if error.errno in new_descriptors.CANCELLED:
             return False
         program.fail(call, errno.EMFILE)
         put_back(worker, listener, server_fd, note)
@@ -210,6 +213,16 @@ def put_back(worker: Worker, listener: Listener, server_fd: int, note: Note) -> 
     """Queue an undelivered connection again, and close `server_fd`. If the listener is gone, reset it."""
     full_queue.put(worker, listener.row, server_fd, note)
     os.close(server_fd)
+
+
+def take_back(worker: Worker, listener: Listener, server_fd: int) -> None:
+    """Like `put_back`, for a connection that was installed in a process whose accept() then lost its answer."""
+    if (end := worker.ends.get(cookie_of(view(server_fd)))) is None:
+        os.close(server_fd)
+        return
+    worker.ends.forget(end.cookie)
+    fcntl.fcntl(server_fd, fcntl.F_SETFL, 0)
+    put_back(worker, listener, server_fd, Note(end.kind, *end.peer, *end.local))
 
 
 def wait(worker: Worker, listener: Listener, program: TrappedProgram, call: Call, fd: int) -> None:

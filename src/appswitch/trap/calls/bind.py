@@ -32,7 +32,7 @@ from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.trap import bound_ports, port_range
-from appswitch.trap.calls import host_loopback
+from appswitch.trap.calls import host_loopback, restarts
 from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.sockets import name_of, temporary_option
@@ -68,13 +68,16 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
             program.proceed(call)
             return
         raw = program.read(call, call.a1, length)
+        cookie = cookie_of(sock)
+        if restarts.repeats_bind(raw, family, name_of(sock)):
+            restarts.answer_repeated_bind(worker, program, call, cookie)
+            return
         if port := int.from_bytes(raw[2:4], "big"):
             host_loopback.note_bind(worker, program, port)
             worker.listeners.drop_closed(program, port)
             if (reserved := worker.listeners.reserved_ports).is_held(program, port):
                 reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))
                 return
-        cookie = cookie_of(sock)
         if not _was_bound_earlier(worker, program, sock, cookie):
             if port and not _is_only_left_over(worker, program, call, sock, raw):
                 program.proceed(call)
@@ -84,7 +87,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                     bind_ephemeral(worker, program, sock, raw)
                 elif raw_bind(sock.fileno(), raw) and (code := _bind_reusing(sock, raw)):
                     raise Failure(code)
-        _reply(worker, program, call, cookie)
+        restarts.answer_bind(worker, program, call, cookie)
 
 
 def _is_only_left_over(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, raw: bytes) -> bool:
@@ -154,6 +157,9 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
         if port:
             # The previous worker may have died before it reported this.
             worker.relay.udp_bound(program.number, cookie, port)
+    elif restarts.repeats_bind(raw, sock.getsockopt(SOL_SOCKET, SO_DOMAIN), name_of(sock)):
+        restarts.answer_repeated_bind(worker, program, call, cookie)
+        return
     else:
         announced = cookie in program.announced
         if port and not announced and _is_shared(program.identity.vip):
@@ -172,14 +178,14 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
                 worker.relay.udp_bound(program.number, cookie, port if announced else 0)
             if code:
                 raise Failure(code)
-    _reply(worker, program, call, cookie)
+    restarts.answer_bind(worker, program, call, cookie)
 
 
 def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, announced: int) -> None:
     """Answer a container's bind() when the relay has opened the port, because a client may then send at once."""
     cookie = cookie_of(sock)
     is_dual = sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6 and not sock.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)
-    waiting, reply = worker.pending.park(program, call), partial(_reply, worker, program, call, cookie)
+    waiting, reply = worker.pending.park(program, call), partial(restarts.answer_bind, worker, program, call, cookie)
     remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
     waiting.until(time.monotonic() + _RELAY_TIMEOUT, reply)
     name = name_of(sock)
@@ -237,14 +243,6 @@ def _recording_bind(worker: Worker, sock: Borrowed, cookie: int) -> Iterator[Non
     except Failure:
         worker.pending_binds.end(cookie)
         raise
-
-
-def _reply(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> None:
-    program.bound_unanswered.discard(cookie)
-    if program.reply(call):
-        worker.pending_binds.end(cookie)
-    else:
-        remember(program.bound_unanswered, cookie)  # the call was interrupted, and will be restarted
 
 
 def bind_ephemeral(

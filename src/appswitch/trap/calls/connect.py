@@ -32,8 +32,8 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import state_of
 from appswitch.table.ends import HIDDEN_REUSE, REMOTE, TCP, UNIX, End
-from appswitch.trap import bound_ports, link_local, memory, options
-from appswitch.trap.calls import detached_route, host_loopback, unknown_port, waiting
+from appswitch.trap import answers, bound_ports, link_local, memory, options
+from appswitch.trap.calls import detached_route, host_loopback, restarts, unknown_port, waiting
 from appswitch.trap.calls.accept import deliver_established
 from appswitch.trap.listener_options import RECEIVE_BUFFER, read_window
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, remember
@@ -75,6 +75,11 @@ def connect_to(
             return
         sock, cookie, family, end = attempt.sock, attempt.cookie, attempt.family, attempt.previous_end
         is_connect = _validate_address(raw)
+        lost_result = program.interruptions.take_connect(call)
+        was_started = cookie in program.refused if end is None else not end.closed
+        if lost_result is not None and is_connect and was_started:
+            program.fail(call, lost_result)
+            return
         if end is None and cookie in program.refused:
             program.refused.discard(cookie)
             if is_connect:
@@ -82,9 +87,7 @@ def connect_to(
         if not is_connect:
             _disconnect(worker, program, call, sock, end)
             return
-        if (background := worker.background.get(cookie)) is not None and background.connect_again(attempt):
-            return
-        if end is not None and not end.closed and _answer_repeated_connect(worker, program, call, sock, end):
+        if end is not None and _connect_again(attempt, end):
             return
         destination, port = _destination(raw or b"", family)
         is_ipv4_on_ipv6 = family == _INET6 and end is None and is_v4(destination)
@@ -155,6 +158,18 @@ def _report_refusal(sock: Borrowed, family: int) -> None:
 # repeated connect() calls ---------------------------------------------------------------------------------
 
 
+def _connect_again(attempt: Attempt, end: End) -> bool:
+    """Answer a connect() on a socket that an earlier one has connected. Return False if it can connect again."""
+    worker, program, call = attempt.worker, attempt.program, attempt.call
+    try:
+        if (background := worker.background.get(end.cookie)) is not None and background.connect_again(attempt):
+            return True
+        return not end.closed and _answer_repeated_connect(worker, program, call, attempt.sock, end)
+    except Failure as failure:
+        restarts.fail_connect(worker, program, call, end.cookie, failure.errno)
+        return True
+
+
 def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, end: End) -> bool:
     """Answer as TCP does: 0 once after EINPROGRESS, then EISCONN. Return False if the socket can connect again."""
     if end.kind == UNIX:
@@ -170,12 +185,14 @@ def _answer_repeated_connect(worker: Worker, program: TrappedProgram, call: Call
             end.closed = True
             worker.ends.persist_closed(end.cookie)
             raise Failure(code)
-        end.in_progress = not program.reply(call)
+        end.in_progress = False
+        program.reply(call)
         return True
     if end.in_progress and end.kind != TCP and state_of(sock) in (_TCP_CLOSE, _TCP_SYN_SENT):
         end.in_progress = False  # an earlier worker started it, and it has failed or is still pending
     if end.in_progress:
-        end.in_progress = not program.reply(call)
+        end.in_progress = False
+        program.reply(call)
         return True
     if worker.remote_connects and remote.connect_again(worker, program, call, sock, end):
         return True
@@ -426,7 +443,7 @@ def _connect_locally(
 def _by_carrier(attempt: Attempt, row: Service, carrier: _socket.socket, server_fd: int, note: Note) -> None:
     """Send the server's socket over a carrier, which already has a place in the listener's queue."""
     try:
-        handoff.send(carrier, server_fd, note)
+        answers.send_carrier(carrier, server_fd, note)
     except OSError:  # the listener has just closed
         full_queue.put(attempt.worker, row, server_fd, note, attempt.program)
 

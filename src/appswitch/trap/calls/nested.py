@@ -23,12 +23,15 @@ from appswitch.linux import capabilities, libc, pidfd, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_ACCEPTCONN, SO_PROTOCOL, SO_RCVBUFFORCE, SO_SNDBUFFORCE
 from appswitch.peer import handoff
-from appswitch.trap.calls.accept import CANCELLED, VALID_FLAGS, flags_of
+from appswitch.trap import new_descriptors
+from appswitch.trap.calls import restarts
+from appswitch.trap.calls.accept import VALID_FLAGS, flags_of
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.options import REUSEPORT, is_netfilter
 from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE, acting_as
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.sockets import name_of
 from appswitch.trap.transports.attempt import raw_connect
 from appswitch.trap.waiting_calls import deadline_of
 from appswitch.trap.worker import Handler, Worker
@@ -85,8 +88,11 @@ def bind(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) ->
     is_privileged = 0 < int.from_bytes(raw[2:4], "big") < _FIRST_UNPRIVILEGED_PORT
     if is_privileged and not capabilities.has(call.tid, capabilities.NET_BIND_SERVICE, sock.fileno()):
         raise Failure(errno.EACCES)
+    if restarts.repeats_bind(raw, sock.getsockopt(SOL_SOCKET, SO_DOMAIN), name_of(sock)):
+        restarts.answer_repeated_bind(worker, program, call, cookie_of(sock))
+        return
     call_libc("bind", sock.fileno(), raw, len(raw))
-    program.reply(call)
+    restarts.answer_bind(worker, program, call, cookie_of(sock))
 
 
 def getsockname(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
@@ -157,9 +163,11 @@ def connect(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed,
             if code in _IN_PROGRESS:
                 _wait(worker, program, call, sock, _CONNECTED, connect, deadline)
                 return
-    if code:
-        raise Failure(code)
-    program.reply(call)
+    lost_result = program.interruptions.take_connect(call)
+    if lost_result is not None and code in (errno.EISCONN, errno.EALREADY):
+        program.fail(call, lost_result)
+    else:
+        restarts.fail_connect(worker, program, call, cookie_of(sock), code)
 
 
 def _connect_nonblocking(sock: Borrowed, raw: bytes) -> int:
@@ -203,11 +211,16 @@ def accept(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, 
             os.close(connection_fd)  # the kernel drops the connection too
             raise
     fcntl.fcntl(connection_fd, fcntl.F_SETFL, os.O_NONBLOCK if flags & socket.SOCK_NONBLOCK else 0)
+    listener_cookie = cookie_of(sock)
+
+    def take_back(copy: int) -> None:
+        program.undelivered[listener_cookie] = copy, address
+
     try:
-        program.hand_over(call, connection_fd, bool(flags & socket.SOCK_CLOEXEC))
+        new_descriptors.hand_over(worker, program, call, connection_fd, bool(flags & socket.SOCK_CLOEXEC), take_back)
     except OSError as error:
         program.undelivered[cookie_of(sock)] = accepted
-        if error.errno not in CANCELLED:
+        if error.errno not in new_descriptors.CANCELLED:
             raise Failure(errno.EMFILE) from None
     else:
         os.close(connection_fd)

@@ -10,6 +10,7 @@ from __future__ import annotations
 import errno
 import select
 import socket
+from functools import partial
 from socket import AF_INET, AF_INET6, IPPROTO_IP, IPPROTO_IPV6, IPPROTO_TCP, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.launch.namespace_setup import DEVICE
@@ -20,10 +21,12 @@ from appswitch.linux.view import release
 from appswitch.peer import handoff
 from appswitch.table.ends import HIDDEN_REUSE, HOST_NETWORK_KINDS, INGRESS, REMOTE, UNIX, Options
 from appswitch.trap import listener_options
+from appswitch.trap.calls import restarts
 from appswitch.trap.calls.connect import connect_to
 from appswitch.trap.calls.linger import set_linger
 from appswitch.trap.calls.listen import MIN_TIMEOUT
 from appswitch.trap.calls.names import end_or_blank
+from appswitch.trap.interruptions import TakenError, remember_for_thread
 from appswitch.trap.link_local import encode_name
 from appswitch.trap.option_oracle import MAX_OPTION_SIZE
 from appswitch.trap.program import Failure, TrappedProgram, as_int, cookie_of
@@ -183,6 +186,8 @@ def getsockopt(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
 def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
     """Answer SO_ERROR, with the kernel's value unless connect() is in the background, failing over, or waiting."""
+    if call.tid in program.interruptions.errors and _repeat_error(worker, program, call):
+        return
     if worker.table_waiters.held and (raw := _interrupted_connect(worker, program, call)) is not None:
         _write_int(program, call, 0)
 
@@ -193,18 +198,52 @@ def _pending_error(worker: Worker, program: TrappedProgram, call: Call) -> None:
         return
     if worker.background:
         with Attempt(worker, program, call, program.borrow(call, call.a0)) as attempt:
-            if (background := worker.background.get(cookie_of(attempt.sock))) is not None:
+            cookie = cookie_of(attempt.sock)
+            if (background := worker.background.get(cookie)) is not None:
                 _write_int(program, call, 0)  # a bad pointer must fail before anything changes
-                _answer_int(program, call, background.pending_error(attempt))
+                _answer_error(program, call, cookie, background.pending_error(attempt))
                 return
     if worker.remote_connects:
         sock = program.borrow(call, call.a0)
         try:
-            if remote.answer_error(worker, program, call, sock, lambda code: _answer_int(program, call, code)):
+            if remote.answer_error(worker, program, call, sock, partial(_answer_error, program, call, cookie_of(sock))):
                 return
         finally:
             release(sock)
     program.proceed(call)
+
+
+def _answer_error(program: TrappedProgram, call: Call, cookie: int, code: int) -> None:
+    """Answer SO_ERROR with a value that the socket no longer has, and keep that for a restart of the call."""
+
+    def keep(is_delivered: bool) -> None:
+        if code:
+            remember_for_thread(program.interruptions.errors, call, TakenError(cookie, code, is_delivered))
+
+    keep(False)  # the write raises if the call is gone
+    _write_int(program, call, code)
+    program.reply(call, then=keep)
+
+
+def _repeat_error(worker: Worker, program: TrappedProgram, call: Call) -> bool:
+    """Answer SO_ERROR and return True if the thread's previous one has taken an error from the same socket."""
+    errors = program.interruptions.errors
+    taken = errors[call.tid]
+    with program.socket_of(call) as sock:
+        if cookie_of(sock) != taken.cookie:
+            del errors[call.tid]
+            return False
+
+    def answer_anew() -> None:
+        errors.pop(call.tid, None)
+        _pending_error(worker, program, call)
+
+    repeat = partial(_answer_error, program, call, taken.cookie, taken.error)
+    if taken.is_delivered:
+        restarts.choose(worker, program, call, taken.cookie, repeat, answer_anew)
+    else:
+        repeat()
+    return True
 
 
 def _reuses_address(worker: Worker, program: TrappedProgram, call: Call) -> None:

@@ -41,11 +41,14 @@ class Generator(Protocol):
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         """Put a copy of our descriptor at the caller's `number`, without answering. Raises OSError."""
 
-    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
-        """Atomically install a copy of `ours` in the caller, answer with its number, and return that (-1 if unknown).
+    def install(self, call: Call, ours: int, cloexec: bool) -> int:
+        """Install a copy of `ours` in the caller, and return its number (-1 if unknown). `reply` must answer with it.
 
         Raises OSError if nothing was installed: EMFILE, or ENOENT or ESRCH if the call is gone.
         """
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool, number: int = -1) -> int:
+        """Like `install`, but answer in the same atomic step. `number` is that of a lost answer, to be used again."""
 
     def close(self) -> None:
         """Release the generator's resources. Afterwards every call counts as gone."""

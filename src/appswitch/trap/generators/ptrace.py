@@ -23,7 +23,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.timers import Timer, Timers
 from appswitch.model.wait_budget import WaitBudget
 
-#: The result of `hand_over` after a timeout.
+#: The result of `install` and `hand_over` after a timeout.
 UNKNOWN_NUMBER = -1
 #: Seconds between attempts to send to a tracer whose queue is full.
 _RETRY_INTERVAL = 0.02
@@ -45,6 +45,8 @@ class PtraceGenerator:
         self._retry = Timer(timers, self._flush)
         #: By slot, the answered calls whose ids the tracer may not have cleared from `_slots` (shared memory) yet.
         self._answered: dict[int, int] = {}
+        #: The ids of the calls between `install` and `reply`. The tracer may answer those by itself.
+        self._installed: set[int] = set()
         self._results, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         self._result_ready = select.poll()
         self._result_ready.register(self._results, select.POLLIN)
@@ -80,7 +82,9 @@ class PtraceGenerator:
         procmem.write_unchecked(call.tid, address, data, address2, data2)
 
     def reply(self, call: Call, value: int, error: int = 0) -> bool:
-        return self._answer(protocol.ANSWER, call, -error or value)
+        is_delivered = self._answer(protocol.ANSWER, call, -error or value) or call.id in self._installed
+        self._installed.discard(call.id)
+        return is_delivered
 
     def proceed(self, call: Call) -> bool:
         return self._answer(protocol.PROCEED, call, 0)
@@ -92,7 +96,13 @@ class PtraceGenerator:
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         self._install(protocol.REPLACE, call, ours, number, cloexec)
 
-    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
+    def install(self, call: Call, ours: int, cloexec: bool) -> int:
+        number = self._install(protocol.HAND_OVER, call, ours, protocol.AWAIT_ANSWER, cloexec)
+        self._installed.add(call.id)
+        return number
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool, number: int = -1) -> int:
+        assert number < 0, "a tracer loses no answer"
         number = self._install(protocol.HAND_OVER, call, ours, 0, cloexec)
         self._answered[call.id % protocol.SLOTS] = call.id
         return number

@@ -47,8 +47,11 @@ class SeccompGenerator:
     def replace(self, call: Call, ours: int, number: int, cloexec: bool) -> None:
         seccomp.replace_fd(self.fd, call.id, ours, number, cloexec)
 
-    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
-        return seccomp.hand_over(self.fd, call.id, ours, cloexec)
+    def install(self, call: Call, ours: int, cloexec: bool) -> int:
+        return seccomp.add_fd(self.fd, call.id, ours, cloexec)
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool, number: int = -1) -> int:
+        return seccomp.hand_over(self.fd, call.id, ours, cloexec, number)
 
     def close(self) -> None:
         os.close(self.fd)

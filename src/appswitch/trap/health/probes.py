@@ -9,7 +9,7 @@ from __future__ import annotations
 import socket
 import time
 from collections.abc import Callable
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 
 from appswitch.launch.check_runner import REQUEST, RESULT
 from appswitch.linux.view import view
@@ -122,13 +122,14 @@ class ConnectionProbe:
         self._sockets.enter_context(ours)
         address = loopback_like(row.bound) if is_any(row.bound) else row.bound
         note = handoff.Note(kind, address, self._worker.source_ports.next(address), address, row.port)
-        with theirs, closing(carrier.dup()) as copy:
+        with theirs:
             if self._check.kind == HTTP:
                 host = FALLBACK_HOST if self._uses_fallback else self._program.identity.name_or_address
                 ours.send(http_request(self._check, host, row.port), _NONBLOCKING)
             else:
                 ours.shutdown(socket.SHUT_WR)
-            handoff.send(copy, theirs.fileno(), note)
+            handoff.send(carrier, theirs.fileno(), note)
+        carrier.shutdown(socket.SHUT_WR)
         # The carrier closes when the program's accept() takes it from the queue.
         self._watched, self._head, self._received = ours if self._check.kind == HTTP else carrier, b"", 0
         self._handle = self._worker.events.watch(self._watched.fileno(), lambda _: self.read())

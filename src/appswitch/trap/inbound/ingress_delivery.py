@@ -14,6 +14,7 @@ from appswitch.model.flow import to_instance
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
+from appswitch.trap import answers
 from appswitch.trap.calls import accept
 from appswitch.trap.transports.local_failover import offer
 from appswitch.trap.worker import Worker
@@ -43,4 +44,4 @@ def deliver_to(worker: Worker, row: Service, sock: _socket.socket, note: Note) -
     if listener is not None:
         accept.deliver(worker, listener, sock.fileno(), note)
     else:  # another worker's listener: pass the socket over a Unix connection to it
-        handoff.send(handoff.open_carrier(row.listener), sock.fileno(), note)
+        answers.send_carrier(handoff.open_carrier(row.listener), sock.fileno(), note)

@@ -26,7 +26,8 @@ from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.model.address import ANY, ANY4, is_any
 from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
-from appswitch.trap.calls import HANDLERS, listen
+from appswitch.trap import new_descriptors
+from appswitch.trap.calls import HANDLERS, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
@@ -36,7 +37,7 @@ from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.kernel.tcp_tables import TcpTables
 from appswitch.trap.namespaces import is_in_switch_namespace
-from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int
+from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.supervisor_link import SupervisorLink
 from appswitch.trap.worker import Handler, Worker
@@ -154,7 +155,7 @@ class KernelCalls:
             fd = call_libc("socket", as_int(call.a0), kind | socket.SOCK_CLOEXEC, as_int(call.a2))
         try:
             os.fchown(fd, program.identity.uid, -1)
-            program.hand_over(call, fd, bool(kind & socket.SOCK_CLOEXEC))
+            new_descriptors.hand_over(self._worker, program, call, fd, bool(kind & socket.SOCK_CLOEXEC), os.close)
         except OSError as error:
             raise Failure(errno.EMFILE) if error.errno == errno.EMFILE else error from None
         finally:
@@ -177,6 +178,10 @@ class KernelCalls:
             return
         with closing(new_twin(program, sock, state)) as twin:
             raw = requested_address(program, twin, raw)
+            is_repeated = state.bound and restarts.repeats_bind(raw, twin.family, (state.local, state.local_port))
+            if is_repeated or cookie_of(sock) in program.bound_unanswered:
+                restarts.answer_repeated_bind(self._worker, program, call, cookie_of(sock))
+                return
             if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
                 code = raw_bind(twin.fileno(), raw)  # the kernel checks the address first, and the port last
                 raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)
@@ -190,8 +195,7 @@ class KernelCalls:
         elif hooks.can_defer_port:
             new_state = new_state._replace(local_port=0)
         hooks.set_state(sock, new_state)
-        if not program.reply(call):
-            hooks.set_state(sock, state)  # the call was interrupted, and will be restarted
+        restarts.answer_bind(self._worker, program, call, cookie_of(sock))
 
     def _bind_twin(self, program: TrappedProgram, twin: _socket.socket, raw: bytes) -> None:
         if len(raw) >= sockaddr.IN_SIZE and not any(raw[2:4]):

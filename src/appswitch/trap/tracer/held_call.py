@@ -35,6 +35,8 @@ class HeldCall:
         self.timer = 0
         #: Whether the thread has exited or executed another program. Its id may belong to another process by now.
         self.gone = False
+        #: The number of the new descriptor that the call must return, once that is installed.
+        self.new_descriptor: int | None = None
         #: The serial number and the result of the last request that has failed.
         self.failure: tuple[int, int] | None = None
         #: The thread's own signal mask, while ours replaces it.

@@ -200,6 +200,7 @@ class Tracer:
         self._calls.withdraw(call)
         while self._linked and self._requests.poll(0):
             self._on_request()
+        self._finish_if_installed(call)
         if call.id in self._calls.by_id:
             self._release(call)
             self._restarts.cancel(call.tid)
@@ -261,6 +262,8 @@ class Tracer:
                 self._on_hello(*fds)
             elif kind in (protocol.REPLACE, protocol.HAND_OVER):
                 self._install(call, serial, fds, value if kind == protocol.REPLACE else None, cloexec)
+                if call is not None and value != protocol.AWAIT_ANSWER:
+                    self._finish_if_installed(call)
             elif call is None:
                 pass  # it was interrupted
             elif kind == protocol.RESEND:
@@ -280,6 +283,8 @@ class Tracer:
             self._results.close()
         self._results = socket.socket(fileno=os.dup(results))
         self._installed = 0
+        for call in list(self._calls.by_id.values()):
+            self._finish_if_installed(call)
         self._calls.share(slots)
         self._unsent = deque(self._calls.by_id.values())
 
@@ -290,6 +295,11 @@ class Tracer:
         for call in list(self._calls.by_id.values()):
             self._finish(call, -errno.ENOSYS)
 
+    def _finish_if_installed(self, call: HeldCall) -> None:
+        """Answer an open call that has its new descriptor, because repeating it would leak that."""
+        if call.new_descriptor is not None and call.id in self._calls.by_id:
+            self._finish(call, call.new_descriptor)
+
     def _finish(self, call: HeldCall, result: int | None) -> None:
         """Answer the call, or let it proceed if `result` is None."""
         if call.gone:
@@ -297,13 +307,13 @@ class Tracer:
         with suppress(ProcessLookupError):
             if result is not None:
                 self._restarts.cancel(call.tid)
-                call.answer(result)
+                call.answer(result if call.new_descriptor is None else call.new_descriptor)
             elif call.proceed(stop_at_exit=call.tid in self._restarts):
                 self._marked[call.tid] = call.registers.arguments[-1]
         self._release(call)
 
     def _install(self, call: HeldCall | None, serial: int, fds: list[int], target: int | None, cloexec: bool) -> None:
-        """Install the descriptor in `fds` at `target`. Without a target, answer the call with its new number."""
+        """Install the descriptor in `fds` at `target`. Without a target, its new number is the call's result."""
         self._installed, result = serial, -errno.ENOENT
         if call is not None:
             try:
@@ -314,8 +324,8 @@ class Tracer:
             # Close it now, because the worker or the peer may check whether the socket is still open.
             os.close(fds.pop())
             if target is None and result >= 0:
-                self._finish(call, result)
-            elif not call.gone and not call.parked:
+                call.new_descriptor = result
+            if not call.gone and not call.parked:
                 self._park_later(call)
         if self._results is not None:
             with suppress(OSError):  # the worker has died, or has not read earlier results

@@ -51,6 +51,7 @@ class _OpenCall:
     started_at: float
     given: bytes
     written: bytes = b""
+    accepted: End | None = None
 
 
 class TracingGenerator:
@@ -88,17 +89,25 @@ class TracingGenerator:
             entry.written = data
 
     def reply(self, call: Call, value: int, error: int = 0) -> bool:
-        line = self._line(call, formatting.error_text(error) if error else str(value), error)
+        result = formatting.error_text(error) if error else str(value) if value >= 0 else "?"
+        entry = self._lookup(call)
+        line = self._line(call, result, error, None if entry is None else entry.accepted)
         return self._answered(call, line, self._inner.reply(call, value, error))
 
     def proceed(self, call: Call) -> bool:
         line = self._line(call, "?", None)
         return self._answered(call, line, self._inner.proceed(call))
 
-    def hand_over(self, call: Call, ours: int, cloexec: bool) -> int:
+    def install(self, call: Call, ours: int, cloexec: bool) -> int:
+        number = self._inner.install(call, ours, cloexec)
+        if (entry := self._lookup(call)) is not None:
+            entry.accepted = self._worker.ends.get(cookie_of(view(ours)))
+        return number
+
+    def hand_over(self, call: Call, ours: int, cloexec: bool, number: int = -1) -> int:
         end = self._worker.ends.get(cookie_of(view(ours)))
         line = self._line(call, "{number}", 0, end)
-        number = self._inner.hand_over(call, ours, cloexec)
+        number = self._inner.hand_over(call, ours, cloexec, number)
         if line is not None:
             self._answered(call, line.replace("{number}", str(number) if number >= 0 else "?"), True)
         return number

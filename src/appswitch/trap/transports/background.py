@@ -230,8 +230,8 @@ class BackgroundConnect(DetachedConnect):
                 raise Failure(errno.EALREADY)
             self._park(program, call, deadline_of(sock, socket.SO_SNDTIMEO))
             return True
-        if self.state is BackgroundState.READY and (end := self._hand_over(attempt, in_connect=True)):
-            end.in_progress = not program.reply(call)
+        if self.state is BackgroundState.READY and self._hand_over(attempt, in_connect=True):
+            program.reply(call)
             return True
         code = self._code
         if self.state is not BackgroundState.FAILED:

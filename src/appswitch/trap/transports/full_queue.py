@@ -23,6 +23,7 @@ from appswitch.peer import handoff
 from appswitch.peer.handoff import Note
 from appswitch.peer.tcp import reset_on_close
 from appswitch.table.ends import TCP, UNIX, End
+from appswitch.trap import answers
 from appswitch.trap.program import Borrowed, TrappedProgram, cookie_of
 from appswitch.trap.socket_finder import SocketFinder
 from appswitch.trap.transports import tcp, unix
@@ -129,7 +130,7 @@ class QueuedConnect:
                 while self.theirs.recv(1 << 16, socket.MSG_DONTWAIT):  # discard the filler of `_connecting_pair`
                     pass
             self.worker.buffers.apply(client)
-        handoff.send(carrier, self.theirs.fileno(), self.note)
+        answers.send_carrier(carrier, self.theirs.fileno(), self.note)
         self.worker.counters.add("unix")
         self._finish(0)
         self.worker.backlog_waiters.wake_one(self.row.cookie)
@@ -141,7 +142,8 @@ class QueuedConnect:
         self.end.closed = bool(code)
         self.worker.ends.persist_closed(self.end.cookie, bool(code))
         for waiting in self.blocked_calls.copy():
-            if waiting.answer(code):
+            if waiting.is_pending():
+                waiting.answer(code)
                 self.end.in_progress = False
 
 
@@ -151,7 +153,7 @@ def put(worker: Worker, row: Service, fd: int, note: Note, client: TrappedProgra
     If the listener closes first, the connection of a `client` goes to another instance.
     """
     try:
-        handoff.send(handoff.open_carrier(row.listener), fd, note)
+        answers.send_carrier(handoff.open_carrier(row.listener), fd, note)
     except BlockingIOError:
         _deliver_later(worker, row, os.dup(fd), note, client)
     except CLOSED:
@@ -176,7 +178,7 @@ def _deliver_later(worker: Worker, row: Service, fd: int, note: Note, client: Tr
         try:
             if carrier is None:
                 return
-            handoff.send(carrier, fd, note)
+            answers.send_carrier(carrier, fd, note)
         finally:
             os.close(fd)
         worker.backlog_waiters.wake_one(row.cookie)

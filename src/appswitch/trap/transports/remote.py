@@ -200,7 +200,7 @@ def take_over(worker: Worker, handshake: Handshake) -> None:
         return
 
     def wait_again(worker: Worker, program: TrappedProgram, call: Call) -> None:
-        _wait_for_answer(worker, program, call, _track(worker, handshake, reach), view(handshake.fd), handshake.end)
+        _wait_for_answer(worker, program, call, _track(worker, handshake, reach), view(handshake.fd))
 
     waiter.resume(partial(worker.handle, wait_again, program, handshake.call))
 
@@ -239,14 +239,14 @@ def _wait_or_answer(
     worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
 ) -> None:
     if is_connecting(sock):
-        _wait_for_answer(worker, program, call, dialer, sock, end)
+        _wait_for_answer(worker, program, call, dialer, sock)
     else:
         worker.remote_connects.forget(end.cookie)
-        _answer(program, call, dialer, sock, end)
+        _answer(program, call, dialer, sock)
 
 
 def _wait_for_answer(
-    worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End
+    worker: Worker, program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket
 ) -> None:
     """Block a connect() until the connection is established or has failed, and then answer it."""
 
@@ -254,21 +254,17 @@ def _wait_for_answer(
         if code:
             program.fail(call, code)
         else:
-            _answer(program, call, dialer, ours, end)
+            _answer(program, call, dialer, ours)
 
     waiting = _wait(worker, program, call, dialer, sock, done)
     waiting.until(deadline_of(sock, socket.SO_SNDTIMEO), errno.EINPROGRESS)  # the connect continues after the timeout
 
 
-def _answer(program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket, end: End) -> None:
-    """Answer a connect() that has succeeded, unless the peer has already reset it, and close `sock`."""
+def _answer(program: TrappedProgram, call: Call, dialer: RemoteConnect, sock: _socket.socket) -> None:
+    """Answer a connect() that has succeeded, unless the peer has already reset it."""
     code = confirm(sock)
     dialer.record(code)
-    sock.close()  # before the program runs again
-    if code:
-        program.fail(call, code)
-    elif not program.reply(call):
-        end.in_progress = True  # the call was interrupted; its restart returns 0
+    program.fail(call, code)
 
 
 def _wait(

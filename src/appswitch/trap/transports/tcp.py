@@ -32,14 +32,11 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) 
         if attempt.binding:  # from now on the end reserves the port
             attempt.binding |= allow_rebinding(attempt.sock)
             program.connection_ports.add(attempt.bound_port)
-        end = attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=False)
+        attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=False)
         deliver(theirs.fileno(), note._replace(kind=TCP))
     attempt.worker.counters.add("tcp")
     attempt.record_connected("tcp")
-    if code:
-        program.fail(call, code)
-    elif not program.reply(call):
-        end.in_progress = True  # the call was interrupted; its restart returns 0
+    program.fail(call, code)
 
 
 def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:

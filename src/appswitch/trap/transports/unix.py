@@ -114,7 +114,8 @@ def connect(attempt: Attempt, deliver: Deliver, note: Note, *, queued: bool = Fa
     worker.counters.add("unix")
     if nonblocking:
         attempt.program.fail(attempt.call, errno.EINPROGRESS)  # so that the program gets the same events as natively
-    elif attempt.program.reply(attempt.call):  # otherwise the call was interrupted, and its restart returns 0
+    else:
+        attempt.program.reply(attempt.call)
         end.in_progress = False
 
 

@@ -10,7 +10,7 @@ static long ask(const struct call *call, const char *function, Object rest)
     Object arguments = keep(PySequence_Concat(TUPLE(integer(call->listener), unsigned_integer(call->raw.id)), rest));
     Object result = PyObject_CallObject(keep(PyObject_GetAttrString(seccomp, function)), arguments);
     if (result || !PyErr_ExceptionMatches(PyExc_OSError))
-        return is_true(keep(result));
+        return keep(result) == Py_None ? 0 : as_int(result);
     Object type, error, traceback;
     PyErr_Fetch(&type, &error, &traceback);
     Py_XDECREF(type);
@@ -20,8 +20,17 @@ static long ask(const struct call *call, const char *function, Object rest)
 
 bool call_receive(struct call *Py_UNUSED(call)) { return false; }
 bool call_is_pending(const struct call *call) { return ask(call, "valid", tuple_of(NULL, 0)); }
-bool call_answer(const struct call *call, int error) { return ask(call, "answer", TUPLE(integer(0), integer(error))); }
-void call_continue(const struct call *call) { ask(call, "proceed", tuple_of(NULL, 0)); }
+bool call_send_continue(const struct call *call) { return ask(call, "proceed", tuple_of(NULL, 0)); }
+
+bool call_send(const struct call *call, int value, int error)
+{
+    return ask(call, "answer", TUPLE(integer(value), integer(error)));
+}
+
+int call_install(const struct call *call, int ours, bool cloexec)
+{
+    return (int)ask(call, "add_fd", TUPLE(integer(ours), boolean(cloexec)));
+}
 
 int call_replace(const struct call *call, int ours, int number, bool cloexec)
 {
