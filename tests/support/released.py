@@ -22,7 +22,8 @@ _LAUNCHER = """#!{interpreter}
 import sys
 sys.path.insert(0, {source!r})
 from appswitch.linux import features
-features._UNTOLD |= {{"core", "launcher"}}  # so that it passes APPSWITCH_WITHOUT on to the version after it
+if hasattr(features, "_UNTOLD"):  # before 0.4.0
+    features._UNTOLD |= {{"core", "launcher"}}  # so that it passes APPSWITCH_WITHOUT on to the version after it
 from appswitch.cli.main import main
 sys.exit(main())
 """

@@ -88,7 +88,7 @@ def test_passive_ftp_at_localhost(trio):
     server = near.run([need("vsftpd"), near.base / "vsftpd.conf"], name="files")
     far.wait_service("files", 21)
     downloads = far.check([need("curl"), "-sS", "--disable-epsv", *["ftp://127.0.0.1/greeting"] * 40], name="files")
-    assert downloads.stdout == "hello\n" * 40
+    assert downloads.stdout == "hello\n" * 40, downloads.stderr
     server.stop()
 
 

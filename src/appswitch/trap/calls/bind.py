@@ -31,7 +31,7 @@ from socket import (
 from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
-from appswitch.trap import bound_ports, port_range
+from appswitch.trap import bound_ports, own_addresses, port_range
 from appswitch.trap.calls import host_loopback, restarts
 from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
@@ -67,7 +67,8 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         if not minimum <= length <= sockaddr.MAX_SIZE:
             program.proceed(call)
             return
-        raw = program.read(call, call.a1, length)
+        given = program.read(call, call.a1, length)
+        raw = own_addresses.for_bind(worker.table, program.identity.vip, given)
         cookie = cookie_of(sock)
         if restarts.repeats_bind(raw, family, name_of(sock)):
             restarts.answer_repeated_bind(worker, program, call, cookie)
@@ -79,13 +80,15 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 reserved.when_free(program, port, call, lambda: worker.handle(bind, program, call))
                 return
         if not _was_bound_earlier(worker, program, sock, cookie):
-            if port and not _is_only_left_over(worker, program, call, sock, raw):
+            is_left_over = port != 0 and _is_only_left_over(worker, program, call, sock, raw)
+            # The kernel would read the address that the program gave.
+            if port and not is_left_over and (raw == given or _lacks_privilege(program, call, sock, port)):
                 program.proceed(call)
                 return
             with _recording_bind(worker, sock, cookie):
                 if not port:
                     bind_ephemeral(worker, program, sock, raw)
-                elif raw_bind(sock.fileno(), raw) and (code := _bind_reusing(sock, raw)):
+                elif code := _bind_port(sock, raw, is_left_over=is_left_over):
                     raise Failure(code)
         restarts.answer_bind(worker, program, call, cookie)
 
@@ -110,6 +113,12 @@ def _lacks_privilege(program: TrappedProgram, call: Call, sock: Borrowed, port: 
 def reusing_address(sock: Borrowed) -> AbstractContextManager[None]:
     """Set SO_REUSEADDR for the duration of a `with` block."""
     return temporary_option(sock, SOL_SOCKET, SO_REUSEADDR, (1).to_bytes(4, "little"))
+
+
+def _bind_port(sock: Borrowed, raw: bytes, *, is_left_over: bool) -> int:
+    """Bind, if `is_left_over` even though earlier connections still have the port. Return the errno, or 0."""
+    code = raw_bind(sock.fileno(), raw)
+    return _bind_reusing(sock, raw) if code and is_left_over else code
 
 
 def _bind_reusing(sock: Borrowed, raw: bytes) -> int:
@@ -148,7 +157,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     if not 2 <= length <= sockaddr.MAX_SIZE:
         program.proceed(call)
         return
-    raw = program.read(call, call.a1, length)
+    raw = own_addresses.for_bind(worker.table, program.identity.vip, program.read(call, call.a1, length))
     cookie = cookie_of(sock)
     port = int.from_bytes(raw[2:4], "big")
     if _lacks_privilege(program, call, sock, port):

@@ -26,7 +26,7 @@ from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.model.address import ANY, ANY4, is_any
 from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
-from appswitch.trap import new_descriptors
+from appswitch.trap import new_descriptors, own_addresses
 from appswitch.trap.calls import HANDLERS, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
@@ -173,6 +173,7 @@ class KernelCalls:
 
     def _bind(self, program: TrappedProgram, call: Call, sock: Borrowed, hooks: Hooks) -> None:
         raw, state = read_address(program, call), hooks.state(sock)
+        raw = own_addresses.for_bind(self._worker.table, program.identity.vip, raw)
         wanted_port, bound_sockets = int.from_bytes(raw[2:4]), self.bound_sockets[program.number]
         if self._waits_for_port(program, call, wanted_port):
             return

@@ -55,6 +55,8 @@ class DetachedConnect(ABC):
 
     def __init__(self, worker: Worker, program: TrappedProgram, end: End) -> None:
         self.worker, self.program, self.end = worker, program, end
+        #: The kind of the `End` that the connection will have.
+        self.kind = REMOTE
         #: Called if the program gives up first.
         self.abort: Callable[[], object] = lambda: None
         #: Called just before the program gets the connection. If it returns an errno, the connect fails instead.
@@ -259,7 +261,9 @@ class BackgroundConnect(DetachedConnect):
         if in_connect:
             confirm(real)
         self.worker.ends.forget(cookie_of(real))  # the program may have had it before the placeholder
-        end = attempt.register_end(cookie_of(real), REMOTE, Note(REMOTE, *old.local, *old.peer), {}, in_progress=False)
+        end = attempt.register_end(
+            cookie_of(real), self.kind, Note(self.kind, *old.local, *old.peer), {}, in_progress=False
+        )
         attempt.exchange(real)
         self.close(reset=False)
         return end
