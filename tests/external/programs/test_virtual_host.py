@@ -82,7 +82,7 @@ def test_passive_ftp_at_localhost(trio):
     near, far, _ = trio
     files = folder(near, "files")
     (files / "greeting").write_text("hello\n")
-    settings = ["listen=YES", "anonymous_enable=YES", "ftp_username=nobody", "seccomp_sandbox=NO"]
+    settings = ["listen=YES", "anonymous_enable=YES", "ftp_username=daemon", "seccomp_sandbox=NO"]
     settings += [f"anon_root={files}", f"secure_chroot_dir={folder(near, 'empty')}"]
     (near.base / "vsftpd.conf").write_text("\n".join(settings))
     server = near.run([need("vsftpd"), near.base / "vsftpd.conf"], name="files")
