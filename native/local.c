@@ -246,6 +246,8 @@ bool connect_local(struct attempt *attempt)
     if ((listener || registered == IMMOVABLE) && has_window(attempt))
         return false;
     attempt->waiter = listener ? waiter_first(listener) : NULL;
+    if (listener && !attempt->waiter && IS(listener, is_shared))
+        METHOD(FINAL(GET(core.listeners, shared)), check, listener);
     if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
         return false;
     attempt_set_addresses(attempt, UNIX);

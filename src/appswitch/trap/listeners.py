@@ -4,7 +4,8 @@ listen() replaces the program's TCP socket (the *native* one) by a Unix listener
 may open a *real port*: a TCP port of the host for clients on other hosts. Sockets are identified by SO_COOKIE.
 
 close() is never trapped and raises no event, so a periodic sweep asks the kernel which listeners still exist. The
-worker keeps no copy of a listener, because that would keep it open. Only a blocked accept() does, as without AppSwitch.
+worker keeps no copy of a listener, because that would keep it open. Only a blocked accept() does, as without AppSwitch,
+and another process that has the native socket (`shared_listeners`).
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ from appswitch.model.states import DOWN, UP
 from appswitch.peer.hosts import Hosts
 from appswitch.table.codec import service_key
 from appswitch.table.store import Table
-from appswitch.trap import listener_options, orphans, visible_listeners
+from appswitch.trap import listener_options, orphans, shared_listeners, visible_listeners
 from appswitch.trap.accepting import BlockedAccepts
 from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
@@ -103,6 +104,7 @@ class Listeners:
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
+        self.shared: Final = shared_listeners.SharedListeners(events, supervisor, self.sweep_soon)
         self._supervisor = supervisor
         self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store)
         self.changed = changed
@@ -258,6 +260,8 @@ class Listeners:
                 self.reserved_ports.move_into(program, listener)
                 self.real_ports.resume(listener)
         self._recover_shut_down(stored, live)
+        for cookie, fd in shared_listeners.take_stored(stored).items():
+            self.shared.recover(program, cookie, self.get(cookie), fd)
         # The rest belongs to an unanswered listen(), which will be repeated, or to a closed listener.
         for key, (native_fd, *others) in stored.items():
             if self.row_of(cookie_in(key)) is not None:  # or it has just passed to another program
@@ -347,6 +351,7 @@ class Listeners:
             self.reserved_ports.forget(key_of(listener.cookie), listener.program, listener.name[1])
 
     def _unregister(self, listener: Listener) -> None:
+        self.shared.release(listener)
         self._count_by_user[listener.row.uid] -= 1
         ports, port = self._by_port[listener.program], listener.name[1]
         del ports[port][listener.cookie]
@@ -416,6 +421,7 @@ class Listeners:
             return still_reserved
         for listener in on_port:
             self.accepting.has_waiters(listener)  # a cancelled accept() must not keep it open
+            self.shared.check(listener)
         still_open = self._still_open(on_port)
         closed = [listener for listener in on_port if listener.cookie not in still_open]
         self.drop(*closed)
@@ -454,6 +460,7 @@ class Listeners:
         if not self._by_cookie and not self._guests:
             return
         self.accepting.forget_cancelled()
+        self.shared.check_all()
         self._forget_closed()
         if self._hosts.node.host or self.sweep_continuously:
             self.sweep_soon()  # only a sweep tells other hosts that a running program has closed a listener

@@ -150,6 +150,8 @@ class TrappedProgram:
         self.interruptions = Interruptions()
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).
         self.strays: dict[tuple[int, int], int] = {}
+        #: The TCP socket of each thread's latest bind().
+        self.last_bound: dict[int, int] = {}
         #: Sockets that we bound for a call that was interrupted before its answer.
         self.bound_unanswered: set[int] = set()
         #: Unix sockets that were set to reset before their server accepted them (`peer.unix_reset`).
@@ -391,8 +393,7 @@ class TrappedProgram:
         flags = [bool(self.status_flags(call, n) & os.O_CLOEXEC) for n in numbers]
         for n, cloexec in zip(numbers, flags, strict=True):
             self.replace(call, new, n, cloexec)
-        # The epolls come second, so that a cancelled call changes nothing. Our copy of `old` keeps its items alive.
-        for n in numbers:
+            # The epolls come second, because a signal may cancel the call. Our copy of `old` keeps its items alive.
             self.epolls.move(call, n, old, new)
 
 

@@ -105,6 +105,7 @@ class Listener:
     number: int = -1  # the descriptor number that identifies the watch to epoll; reserved so that no file reuses it
     armed: bool = False  # whether the watch will report the next connection
     held: bool = False  # whether we keep the Unix listener open, at `number`, as a blocked accept() does natively
+    is_shared: bool = False  # whether we keep it open for processes that have the native socket (`shared_listeners`)
     replaced_cookie: int = 0  # of the shut-down listener that this one replaces; other processes may still have it
     windows: Windows = field(default_factory=Windows)  # replay protection for identity headers
     accepted_by: dict[int, int] = field(default_factory=dict)  # thread -> the code address of its last accept() call

@@ -25,13 +25,18 @@ _MIN_FREE_BELOW = 512
 _ON = struct.pack("i", 1)
 
 
+def numbers(limit: int) -> range:
+    """Return the descriptor numbers that copies can have in a process that may open `limit` files."""
+    end = min(limit, _NUMBER_LIMIT)
+    return range(end - MAX_COPIES, end)
+
+
 def free_number(used: Collection[int], limit: int) -> int | None:
     """Return the descriptor number for a copy, in a process that may open `limit` files. None if there is no room."""
-    end = min(limit, _NUMBER_LIMIT)
-    first = end - MAX_COPIES
+    first = numbers(limit).start
     if first - sum(number < first for number in used) < _MIN_FREE_BELOW:
         return None
-    return next((number for number in reversed(range(first, end)) if number not in used), None)
+    return next((number for number in reversed(numbers(limit)) if number not in used), None)
 
 
 def show(program: TrappedProgram, call: Call, native: int, port: int) -> None:

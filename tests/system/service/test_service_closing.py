@@ -5,8 +5,9 @@ from contextlib import ExitStack, closing, suppress
 
 import pytest
 
+from support.program import wait_until
 from system.service.acting import source, start_actor
-from system.service.killing import status
+from system.service.killing import kill, status
 
 
 def run_before_the_switch(switch, actor, other):
@@ -45,3 +46,21 @@ def test_no_copy_outlives_a_call(new_switch, actor_file, python, generator, tran
             peer("for _ in range(ROUNDS): read_all(call('127.0.0.1', 80))")
             assert program.end() == 0
         assert program("calls_with_survivors(('127.0.0.1', 81))") == []
+
+
+@pytest.mark.parametrize("generator", ["seccomp", "ptrace"])
+def test_a_childs_listener_lives_as_long_as_its_parents_socket(new_switch, actor_file, python, generator):
+    switch = new_switch()
+    switch.up("--workers", "2")
+    with (
+        closing(start_actor(switch, actor_file.parent, python, "web", options=("--generator", generator))) as parent,
+        closing(start_actor(switch, actor_file.parent, python)) as client,
+    ):
+        parent("server = socket(); server.bind(('', 80)); in_child(server.listen)")
+        client("waiting = call('web', 80)")
+        kill(switch, "worker-0", "worker-1")
+        switch.up("--upgrade")
+        parent("in_child(lambda: server.listen() or take(server)[0].send(b'hello'))")
+        assert client("read_all(waiting)") == "hello"
+        parent("server.close()")
+        wait_until(lambda: client.errno("call('web', 80).close()") == "ECONNREFUSED", lambda: "a refusal")

@@ -8,7 +8,15 @@ import pytest
 from support.program import wait_until
 from support.switch import Switch
 
-FILES = ("listeners.py", "connecting.py", "registered.py", "interrupted.py", "settings.py", "streams.py")
+FILES = (
+    "listeners.py",
+    "connecting.py",
+    "registered.py",
+    "interrupted.py",
+    "settings.py",
+    "streams.py",
+    "inherited.py",
+)
 
 OVER_TCP = (
     "backlog_without_blocking",
@@ -66,7 +74,6 @@ DIFFERENCES = {
     "reset_asked_for_before_a_read": "",
     "connect_waiting_for_a_listener_that_closes": "Connection reset by peer",
     "listener_read_and_written": ["EINVAL", "ENOTCONN"],
-    "listener_of_a_child_polled_by_its_parent": "-",
     "options_of_a_listener_set_late": [0, False],
     "bytes_that_are_left": ["ENOPROTOOPT", []],
     "a_program_that_shares_out": ["ENOPROTOOPT", "ENOPROTOOPT"],

@@ -64,7 +64,7 @@ def accept(worker: Worker, program: TrappedProgram, call: Call) -> None:
                     raise Failure(errno.EINVAL)  # its service has ended, and what is left in its queue is for nobody
                 program.proceed(call)
                 return
-            native, sock, listener = sock, adopt(program, call, sock, replacement), replacement
+            native, sock, listener = sock, adopt(worker, program, call, sock, replacement), replacement
             release(native)
         if flags & ~VALID_FLAGS:
             raise Failure(errno.EINVAL)

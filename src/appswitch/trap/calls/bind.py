@@ -33,6 +33,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.trap import bound_ports, own_addresses, port_range
 from appswitch.trap.calls import host_loopback, restarts
+from appswitch.trap.interruptions import remember_for_thread
 from appswitch.trap.namespaces import is_nested, is_of_host
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.sockets import name_of, temporary_option
@@ -70,6 +71,7 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         given = program.read(call, call.a1, length)
         raw = own_addresses.for_bind(worker.table, program.identity.vip, given)
         cookie = cookie_of(sock)
+        remember_for_thread(program.last_bound, call, cookie)
         if restarts.repeats_bind(raw, family, name_of(sock)):
             restarts.answer_repeated_bind(worker, program, call, cookie)
             return

@@ -14,7 +14,7 @@ import os
 import socket
 import struct
 import time
-from contextlib import closing
+from contextlib import closing, suppress
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import credentials, pidfd, sockaddr
@@ -24,7 +24,7 @@ from appswitch.linux.view import release, view
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.trap import listener_options, sigpipe, visible_listeners
+from appswitch.trap import listener_options, shared_listeners, sigpipe, socket_holders, visible_listeners
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.options import TCP
@@ -57,7 +57,7 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
         is_inet = family in (AF_INET, AF_INET6)
         if (replacement := worker.listeners.replacement_for(cookie)) is not None:  # a duplicate of a replaced socket
             try:
-                unix_listener = adopt(program, call, sock, replacement)
+                unix_listener = adopt(worker, program, call, sock, replacement)
             except Failure:
                 if not is_inet:
                     raise
@@ -66,6 +66,8 @@ def listen(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 return
             unix_listener.listen(backlog)
             release(unix_listener)
+            _reply_when_listening(worker, program, call, replacement)
+            return
         elif not is_inet or sock.getsockopt(SOL_SOCKET, SO_TYPE) != SOCK_STREAM:
             existing = worker.listeners.get(cookie)
             if existing and existing.native >= 0 and handoff.poll_now(sock.fileno()) & handoff.SHUTDOWN_EVENTS:
@@ -154,15 +156,40 @@ def _create_listener(
         listener.options, listener.inherited = options, inherited
         try:
             publish(worker, listener)
-            program.exchange(call, number, held.fileno(), unix_listener.fileno())
+            _install(worker, program, call, listener, held, unix_listener)
             worker.listeners.changed(listener.row)
         except BaseException:
             worker.listeners.drop(listener)
             raise
+    _reply_when_listening(worker, program, call, listener)
+
+
+def _reply_when_listening(worker: Worker, program: TrappedProgram, call: Call, listener: Listener) -> None:
+    _, port = listener.name
     # Test suites bind port 0 and count their descriptors. Nothing looks for the process of such a port.
     if program.engine is not None and (program.identity.vip, port) not in worker.pending_binds.recent_ports:
         visible_listeners.show(program, call, listener.native, port)
     worker.compiled_maps.reply_when_current(program, call)
+
+
+def _install(
+    worker: Worker, program: TrappedProgram, call: Call, listener: Listener, held: Borrowed, new: _socket.socket
+) -> None:
+    """Replace `held` in the calling process, and keep the listener open for all who still have that socket.
+
+    After a signal the caller may be one of them. Its restarted call then adopts the listener.
+    """
+    number = as_int(call.a0)
+    inode = os.fstat(held.fileno()).st_ino
+    with suppress(FileNotFoundError, ProcessLookupError):
+        program.exchange(call, number, held.fileno(), new.fileno())
+    # A search of all processes is slow, and most servers listen right after their own bind().
+    if program.last_bound.get(call.tid) == cookie_of(held) and program.generator.valid(call):
+        holder = socket_holders.find_in_family(call.tid, number, inode)
+    else:
+        holder = shared_listeners.find_holder(program, inode)
+    if holder is not None:
+        worker.listeners.shared.add(program, listener, new.fileno(), inode, holder)
 
 
 def _path(instance: int) -> str:
@@ -238,9 +265,9 @@ def _try_set(sock: _socket.socket, level: int, name: int, value: bytes) -> bool:
     return True
 
 
-def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
+def adopt(worker: Worker, program: TrappedProgram, call: Call, native: Borrowed, listener: Listener) -> Borrowed:
     """Install the Unix listener in a process that still has `native`, and return a copy. EBADF if it is closed."""
-    if (copy := pidfd.copy_of(*listener.holder)) < 0:
+    if (copy := worker.listeners.shared.copy(listener)) < 0 and (copy := pidfd.copy_of(*listener.holder)) < 0:
         raise Failure(errno.EBADF)
     try:
         sock = view(copy)
@@ -250,7 +277,14 @@ def adopt(program: TrappedProgram, call: Call, native: Borrowed, listener: Liste
         os.close(copy)
         raise Failure(errno.EBADF) from None
     caller_fd = as_int(call.a0)
-    program.exchange(call, caller_fd, native.fileno(), sock.fileno())
+    try:
+        if not os.get_blocking(native.fileno()):
+            os.set_blocking(copy, False)
+        program.exchange(call, caller_fd, native.fileno(), copy)
+    except BaseException:
+        os.close(copy)
+        raise
+    worker.listeners.shared.check(listener)
     listener.holder = program.group(call.tid), caller_fd
     listener_options.persist(listener)
     return sock

@@ -1,5 +1,6 @@
 """Python's own servers and those from PyPI."""
 
+import re
 import signal
 import subprocess
 
@@ -61,6 +62,34 @@ def uvicorn(scene: Scene) -> None:
     scene.source("wsgi_app.py")
     command = [f"{scene.venv}/uvicorn", "--workers", "2", "--host", "0.0.0.0", "--port", "80", "wsgi_app:asgi"]
     server = scene.server("web", command, 80, env={"BLOB": f"{scene.work}/blob"})
+    scene.moves(["curl", "-sSf", "http://web/blob"])
+    scene.stop(server)
+
+
+@UVICORN.case("--reload, curl during a reload", "deb:curl")
+def uvicorn_reload(scene: Scene) -> None:
+    source = scene.source("wsgi_app.py")
+    command = [f"{scene.venv}/uvicorn", "--reload", "--host", "0.0.0.0", "--port", "80", "wsgi_app:asgi"]
+    server = scene.server("web", command, 80, env={"BLOB": f"{scene.work}/blob"})
+
+    def save_and_request() -> bool:
+        if "Reloading" not in server.errors():
+            source.touch()
+        scene.client(scene.repeated(["curl", "-sSf", "http://web/blob"], 10, 2))
+        return server.errors().count("Started server process") > 1
+
+    scene.until(save_and_request, "a reload")
+    scene.stop(server)
+
+
+@UVICORN.case("both workers killed, curl", "deb:curl")
+def uvicorn_new_workers(scene: Scene) -> None:
+    scene.source("wsgi_app.py")
+    command = [f"{scene.venv}/uvicorn", "--workers", "2", "--host", "0.0.0.0", "--port", "80", "wsgi_app:asgi"]
+    server = scene.server("web", command, 80, env={"BLOB": f"{scene.work}/blob"})
+    scene.until(lambda: server.errors().count("startup complete") == 2, "two workers")
+    for pid in re.findall(r"Started server process \[(\d+)\]", server.errors()):
+        scene.stop_pid(int(pid), signal.SIGKILL)
     scene.moves(["curl", "-sSf", "http://web/blob"])
     scene.stop(server)
 

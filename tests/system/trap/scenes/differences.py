@@ -7,7 +7,7 @@ import socket
 import struct
 
 from interrupted import NO_RESTART, RESTART, Storm, handle, interrupting, kind, pause
-from scene import HOST, LIMIT, Child, await_data, listening, main, pair, poll, raw, scene, timeval, told
+from scene import HOST, LIMIT, await_data, listening, main, pair, poll, raw, scene, timeval, told
 
 TCP_INQ, SO_ATTACH_REUSEPORT_CBPF = 36, 51
 
@@ -54,29 +54,6 @@ def connect_waiting_for_a_listener_that_closes() -> object:
 def listener_read_and_written() -> object:
     server = listening()
     return told(server.recv, 1), told(server.send, b"x")
-
-
-@scene
-def listener_of_a_child_polled_by_its_parent() -> object:
-    """The child listens on the socket that its parent bound: only the child's descriptor tells of arrivals."""
-    server = socket.socket()
-    server.bind((HOST, 0))
-    ours, theirs = socket.socketpair()
-
-    def listen() -> None:
-        server.listen()
-        theirs.send(b"x")
-        theirs.recv(1)
-
-    child = Child(listen)
-    ours.recv(1)
-    client = socket.create_connection(server.getsockname())
-    found = poll(server, 2)
-    server.accept()
-    ours.send(b"x")
-    child.answer()
-    client.close()
-    return found
 
 
 @scene
