@@ -54,6 +54,7 @@ class UdpFlow:
     pin: bytes = b""  # the key under which its choice of a server is saved (`affinity.py`)
     saved_as: bytes = b""  # the key under which it is saved for the next relay process (`resumption.py`)
     checked_version: int = 0  # the service table's version when its route was last confirmed
+    is_superseded: Callable[[], bool] | None = None  # whether the instance that its address names now has the port
     offload_countdown: int = 0  # datagrams until the kernel may take over (`offload/`); 0 means never
 
 

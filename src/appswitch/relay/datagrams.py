@@ -16,24 +16,26 @@ import time
 from collections.abc import Callable
 from contextlib import ExitStack, suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from appswitch.dns.forward import Stats
 from appswitch.header.datagram import ANSWER, DATA, DENIED, TELL, Datagram
 from appswitch.header.scoped_loopback import SCOPE_SIZE, is_scoped, scope_of
 from appswitch.linux.event_loop import EventLoop
-from appswitch.model.address import is_link_local, is_loopback, loopback_like
+from appswitch.model.address import is_link_local
 from appswitch.model.containers import detours, engine_tags
 from appswitch.model.flow import NO_LISTENER
 from appswitch.model.gateway import RESOLVER
-from appswitch.model.identity import Identity, Tags, vip_behind
+from appswitch.model.identity import Tags, vip_behind
 from appswitch.model.node import LocalNode
 from appswitch.model.policy.party import Party, outsider
 from appswitch.model.routing import balance
 from appswitch.model.routing.balance import must_leave, undrained
+from appswitch.model.routing.redirect import ToHost
 from appswitch.model.routing.resolve import vip_and_destination
 from appswitch.model.routing.results import ByGateway, Deny, GoOutside, Reach, Refuse
-from appswitch.model.service import UDP, Service
+from appswitch.model.service import UDP, program_of
 from appswitch.model.states import CHECK, FAILING
 from appswitch.relay import packets, policy_changes
 from appswitch.relay.affinity import Affinity, PinnedInstance
@@ -57,6 +59,7 @@ from appswitch.relay.peer_relays import PeerRelays, RemotePeer
 from appswitch.relay.program import RelayProgram
 from appswitch.relay.readdress import parse_icmp_error, rewrite
 from appswitch.relay.receiver_queries import ReceiverQueries, ReceiverQuery
+from appswitch.relay.receivers import Destination, Receivers
 from appswitch.relay.recording import ConversationRecorder
 from appswitch.relay.remote_conversations import DENIAL_TTL, MAX_CANDIDATES, RemoteConversations, header_addresses
 from appswitch.relay.repeats import Repeats
@@ -125,6 +128,8 @@ class UdpRouter:
         self._host_queries = HostQueries(loop, relays, table, stats, last_query)
         self._listener_queries = ListenerQueries(self._host_queries, table)
         self._receiver_queries = ReceiverQueries(self._host_queries, table, self._on_query_result)
+        self.has_backlog = self._receiver_queries.has_backlog
+        self._receivers = Receivers(table, self._by_vip)
         self._loopback = loopback = Loopback(table, self._by_vip)
         self._engine_ports = EnginePorts(
             loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
@@ -354,12 +359,16 @@ class UdpRouter:
         to, identity = hop.to, program.identity
         if isinstance(to, RemotePeer) and not self._remote.is_current(to):
             return False
+        if hop.flow.is_superseded is not None and isinstance(to, RelayProgram) and hop.flow.is_superseded():
+            return False
         if hop.flow.within_vip:  # an application reaches its own instances whatever their health
             return not hop.has_lost_receiver()
         if hop.flow.parties and isinstance(server := hop.flow.parties.server, Party) and server.outside:
             if hop.flow.checked_version == (version := self._table.version()):
                 return True
             hop.flow.checked_version = version
+            if self._receivers.has_named_receiver(program, packet.four_tuple):
+                return False
             address = packets.table_form(packet.destination)  # which may have been claimed or reserved since
             return self._table.names_of(address) is None and self._table.reservations.at(address) is None
         is_failing = isinstance(to, RelayProgram | RemotePeer) and to.failing
@@ -368,13 +377,15 @@ class UdpRouter:
         # The instance fails its health check. Leave it if a better one can take over.
         assert identity is not None
         hop.flow.checked_version = self._table.version()
-        pinned, destination = self.affinity.pinned(program, key), packets.table_form(packet.destination)
-        vip, visible = vip_and_destination(identity, destination)
-        if pinned is None or vip == identity.vip:
-            return True
         sent = packet.four_tuple
-        rows, known = self._instances(program, sent, self._local_receivers(program, sent, vip, visible))
-        lookup = self._routes.lookup(program.caller, destination, packet.port, UDP, rows, known=known)
+        pinned = self.affinity.pinned(program, key)
+        target = self._receivers.destination(program, sent)
+        if pinned is None or target.vip == identity.vip:
+            return True
+        rows, known = self._receivers.instances(
+            program, sent.port, target, self._receivers.local(program, sent, target)
+        )
+        lookup = self._routes.lookup(program.caller, target.address, sent.port, UDP, rows, known=known)
         decision = self._routes.decide(program.caller, lookup)
         others = decision.instances if isinstance(decision, Reach) else ()
         return not any(must_leave(row, others) for row in rows if pinned.owns(row))
@@ -429,31 +440,23 @@ class UdpRouter:
         self._recorder.begin()
         self._route_cache.refresh()
         destination, port = packets.table_form(sent.destination), sent.port
-        vip, visible = vip_and_destination(identity, destination)  # `visible` is the address that the server sees
+        to = self._receivers.destination(program, sent)
         # The datagram may be a server's reply from a new port.
         reply_hop = None if pinned or packet.was_refused else self._flows.find_any_port(program.id, key)
-        if reply_hop is not None and not program.keeps(sent):
+        if reply_hop is not None and to.redirect is None and not program.keeps(sent):
             if isinstance(reply_hop.to, RelayProgram):
                 delivered = (reply_hop.rewrite or sent)._replace(source_port=sent.source_port)
                 if reply_hop.flow.at_engine_address or reply_hop.to.has_socket_for(*delivered):
                     return self._local.begin_reply(program, sent, reply_hop, now)
-            elif is_link_local(vip):
+            elif is_link_local(to.vip):
                 return self._remote.open_flow(program, sent, reply_hop.to, now)
             # Ask the peer's host first, so that a peer with its own address is reached through older versions too.
-            elif self._ask(program, packet, vip, visible, reply_hop.to.epoch):
+            elif self._ask(program, packet, to, reply_hop.to.epoch):
                 return None
-        receivers = self._local_receivers(program, sent, vip, visible)
-        cache_key = program, destination, port, *receivers
-        is_shared = not (pinned or names or packet.was_refused)  # conversations from other ports take the same route
-        if is_shared and (cached := self._route_cache.get(cache_key)) is not None:
-            route = cached
-        else:
-            rows, known = self._instances(program, sent, receivers)
-            if packet.was_refused:
-                rows = [row for row in rows if not row.remote]
-            route = self._look_up(program, sent, rows, known, pinned)
-            if is_shared:
-                self._route_cache.put(cache_key, program.caller, route)
+        # Whether conversations from other ports take the same route.
+        is_shared = not (pinned or names or packet.was_refused or to.redirect)
+        if (route := self._find_route(program, packet, to, pinned, is_shared=is_shared)) is None:
+            return None
         if route.lookup.target is not None:  # an address that a container engine assigned
             return self._sandboxes.begin(program, packet, route.lookup, now)
         if route.detour:
@@ -481,25 +484,52 @@ class UdpRouter:
                     continue
                 else:
                     hop = self._local.begin(program, sent, server, decision, now)
-                    if is_shared and len(self._by_vip[vip]) == 1:
+                    if is_shared and len(self._by_vip[to.vip]) == 1:
                         self._route_cache.add_precedent(route, sent, hop)
                 self._recorder.reached(program, decision, row)
                 self.affinity.pin(hop.flow, program, key, row.host, row.instance)
+                if to.redirect is not None:
+                    self._watch_fallback(program, sent, hop, row.host, row.program)
                 return hop
             decision = Refuse(NO_LISTENER, service=instances[0].label)
-        elif isinstance(decision, Refuse) and route.lookup.is_vip and self._ask(program, packet, vip, visible):
+        elif isinstance(decision, Refuse) and route.lookup.is_vip and self._ask(program, packet, to):
             return None  # another host may have a receiver that the table lacks
         return self._leave_or_refuse(program, packet, decision, now, b"", route)
 
-    def _look_up(
-        self, program: RelayProgram, sent: FourTuple, rows: list[Service], known: bool, pinned: PinnedInstance | None
-    ) -> CachedRoute:
-        """Read what the table says about a destination, given its instances and whether any program has the address."""
+    def _find_route(
+        self, program: RelayProgram, packet: Packet, to: Destination, pinned: PinnedInstance | None, *, is_shared: bool
+    ) -> CachedRoute | None:
+        """Gather what the kernel and the table say about a destination. Return None if another host is asked first."""
+        sent = packet.four_tuple
+        local = self._receivers.local(program, sent, to)
+        cache_key = program, to.address, sent.port, *local
+        if is_shared and (cached := self._route_cache.get(cache_key)) is not None:
+            return cached
+        rows, known = self._receivers.instances(program, sent.port, to, local, remote=not packet.was_refused)
+        address = to.address
+        if to.redirect is not None and not to.names_any(rows):
+            is_settled = packet.was_refused or (packet.is_resumed and not pinned)  # the latter went outside before
+            if not is_settled and self._ask(program, packet, to, only_hosts=to.named_hosts()):
+                return None
+            if isinstance(to.redirect, ToHost):  # at this port, it is an outside address
+                address = packets.table_form(sent.destination)
+                known = False
         if pinned:
             rows = undrained(rows, pinned.owns)
         caller = program.caller
-        lookup = self._routes.lookup(caller, packets.table_form(sent.destination), sent.port, UDP, rows, known=known)
-        return CachedRoute(lookup, self._routes.detour(caller, lookup))
+        lookup = self._routes.lookup(caller, address, sent.port, UDP, rows, known=known)
+        route = CachedRoute(lookup, self._routes.detour(caller, lookup))
+        if is_shared:
+            self._route_cache.put(cache_key, caller, route)
+        return route
+
+    def _watch_fallback(self, program: RelayProgram, sent: FourTuple, hop: Hop, host: str, server: int) -> None:
+        """If a conversation's server stands in for the instance that its address names, let that one take it over."""
+        to = self._receivers.destination(program, sent)
+        if to.redirect is not None and not to.names(host, server):
+            hop.flow.is_superseded = partial(self._receivers.has_named_receiver, program, sent)
+            if isinstance(hop.to, RemotePeer):
+                hop.to.is_superseded = hop.flow.is_superseded
 
     def _leave_or_refuse(
         self,
@@ -563,46 +593,6 @@ class UdpRouter:
         self._stats.add("egress")
         return self._remote.open_flow(program, sent, peer, now)
 
-    def _local_receivers(
-        self, program: RelayProgram, sent: FourTuple, vip: bytes, visible: bytes
-    ) -> list[RelayProgram]:
-        """Ask the kernel which programs of a virtual IP have a socket for a datagram to their address `visible`."""
-        identity = program.identity
-        assert identity is not None
-        if not (candidates := self._by_vip.get(vip)):
-            return []
-        source = packets.packed(program.visible_source(sent, _source_for(identity, vip, visible)))
-        if vip == identity.vip and program.has_socket_for(
-            source, sent.source_port, program.local_address(visible), sent.port
-        ):
-            return [program]  # its own sockets come first
-        return [
-            other
-            for other in candidates[:MAX_CANDIDATES]
-            if (vip != identity.vip or program.shares_address(other, visible))
-            and other.has_socket_for(source, sent.source_port, other.local_address(visible), sent.port)
-        ]
-
-    def _instances(
-        self, program: RelayProgram, sent: FourTuple, receivers: list[RelayProgram]
-    ) -> tuple[list[Service], bool]:
-        """Return the possible receivers on all hosts, and whether any program has the address (`known`).
-
-        The local ones are `receivers`. The table's local rows, which have a socket `cookie`, may be outdated.
-        """
-        identity = program.identity
-        assert identity is not None
-        vip, visible = vip_and_destination(identity, packets.table_form(sent.destination))
-        local_rows = [other.service_row(sent.port, visible) for other in receivers]
-        rows, known = self._table.lookup(vip, sent.port, UDP, client=identity, more=local_rows)
-        if program in receivers:
-            rows = [row for row in rows if not row.remote]
-        elif vip == identity.vip:
-            is_visible = self._table.sandboxes.visible
-            rows = [row for row in rows if not row.remote or is_visible(identity, program.container, [row], visible)]
-        # A remote row is usable only if it has the epoch and the address (`real`) of its host's relay.
-        return [row for row in rows if not row.cookie and (not row.remote or (row.epoch and row.real[0]))], known
-
     def _next_turn(self, vip: bytes, port: int) -> int:
         """Advance and return the round-robin position of a service's port."""
         if len(self._round_robin) >= _MAX_ROUND_ROBINS:
@@ -617,29 +607,28 @@ class UdpRouter:
 
     # ---- Receivers that the table lacks ----
 
-    def _ask(self, program: RelayProgram, packet: Packet, vip: bytes, visible: bytes, only_epoch: bytes = b"") -> bool:
+    def _ask(
+        self,
+        program: RelayProgram,
+        packet: Packet,
+        to: Destination,
+        only_epoch: bytes = b"",
+        only_hosts: dict[str, int] | None = None,
+    ) -> bool:
         """Ask other hosts for a receiver, and hold the packet meanwhile. Return False if there is no host to ask."""
-        identity = program.identity
-        assert identity is not None
-        if vip == identity.vip and (program.keeps_private(visible) or not self._has_admitted_claim(identity)):
+        if not self._host_queries.can_ask or not self._receivers.may_ask(program, to):
             return False
-        addresses = header_addresses(program, packet.four_tuple, _source_for(identity, vip, visible), visible)
-        return self._receiver_queries.begin(program, packet, vip, addresses, only_epoch)
-
-    def _has_admitted_claim(self, identity: Identity) -> bool:
-        """Return False if the program has no name, or has lost a conflict, so that others with its IP are strangers."""
-        own = ((claim.name, claim.uid) for claim in self._table.claims(identity.vip) if not claim.host)
-        return identity.named and (identity.name, identity.uid) in own
+        addresses = header_addresses(program, packet.four_tuple, to.source, to.visible)
+        return self._receiver_queries.begin(program, packet, to.vip, addresses, only_epoch, only_hosts)
 
     def _on_query_result(self, query: ReceiverQuery, result: HostAnswer) -> None:
+        if self._programs.get(query.program.id) is not query.program:
+            return
         if result.peer is None:
             self._on_no_receiver(query, Reason.POLICY if result.verdict == DENIED else Reason.PORT)
         else:
             peer = replace(result.peer, kind=DATA, instance=result.instance, version=self._table.version())
             self._on_receiver(query, peer)
-
-    def _is_attached(self, program: RelayProgram) -> bool:
-        return self._programs.get(program.id) is program
 
     def _on_receiver(self, query: ReceiverQuery, peer: RemotePeer) -> None:
         """Open the conversation to the receiver that another host has reported, and send the queued packets."""
@@ -651,13 +640,10 @@ class UdpRouter:
             self._recorder.found_remotely(program, first, peer.host, peer.instance)
             hop = self._remote.open_flow(program, first.four_tuple, peer, now)
             self.affinity.pin(hop.flow, program, key, peer.host, peer.instance)
+            self._watch_fallback(program, first.four_tuple, hop, peer.host, program_of(peer.instance))
             self._save(program, key, hop)
         for packet in query.packets:
             self._send(program, packet, hop, now)
-        if program.id not in self._programs:  # it has exited right after sending, as logger(1) does
-            self._flows.remove_owner(program.id)
-        elif not self._is_attached(program):
-            self._flows.drop(hop.flow)
 
     def _on_no_receiver(self, query: ReceiverQuery, reason: Reason) -> None:
         """Refuse the packets for which no host has a receiver that policy allows, and route the others again."""
@@ -666,8 +652,6 @@ class UdpRouter:
         if covered:
             self._recorder.refused_remotely(program, query.packets[0], reason)
             self._stats.add("denied" if reason is Reason.POLICY else "refused")
-        if not self._is_attached(program):
-            return
         if reason is Reason.POLICY:
             self._cache_denial(program, query.key, time.monotonic())
         for packet in query.packets[:covered]:
@@ -693,9 +677,3 @@ class UdpRouter:
             self._remote.report_error(hop.to, error.reason)
         if error.reason is Reason.PORT:
             self._flows.drop(hop.flow)  # the next datagram finds another instance, if there is one
-
-
-def _source_for(identity: Identity, vip: bytes, visible: bytes) -> bytes:
-    if is_loopback(visible):
-        return loopback_like(visible)
-    return visible if vip == identity.vip else identity.source_for(visible)

@@ -73,6 +73,8 @@ class RemotePeer:
     failing: bool = False
     #: The server sent first after a restart. The client's next datagram reopens the conversation as the client's.
     provisional: bool = False
+    #: The same as `UdpFlow.is_superseded`, for the fast path.
+    is_superseded: Callable[[], bool] | None = None
 
     @property
     def is_egress_gateway(self) -> bool:

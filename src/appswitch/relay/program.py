@@ -275,10 +275,11 @@ class RelayProgram:
         virtual = self._virtual_address_for(destination)
         return virtual if self.has_socket_for(source, source_port, virtual, port) else None
 
-    def shares_address(self, other: RelayProgram, address: bytes) -> bool:
+    def shares_address(self, other: RelayProgram, address: bytes, *, is_named: bool = False) -> bool:
         """Return whether what it sends to one of its own addresses (in table form) may reach `other`.
 
-        Both programs have the same virtual IP. `SandboxTable.visible` decides the same for TCP.
+        Both programs have the same virtual IP. `SandboxTable.visible` decides the same for TCP. `is_named` means that
+        the program has sent to an instance's own address, which stands for the virtual IP.
         """
         assert self.identity is not None
         assert other.identity is not None
@@ -293,7 +294,7 @@ class RelayProgram:
         if ours is None or not ours.private:
             return True
         # An `exclusive` container's virtual IP means only its own sandbox. Otherwise the engine's networks decide.
-        return not ours.exclusive and isolation_reason(self.identity.tags, other.identity.tags) is None
+        return (is_named or not ours.exclusive) and isolation_reason(self.identity.tags, other.identity.tags) is None
 
     def has_socket_for(self, source: bytes, source_port: int, destination: bytes, port: int) -> bool:
         """Return whether one of its sockets would receive such a datagram. Assume so if the kernel cannot be asked."""

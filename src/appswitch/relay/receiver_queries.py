@@ -6,7 +6,7 @@ ports are never in the table. The query goes to the hosts that have programs wit
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from functools import partial
 
@@ -28,7 +28,7 @@ class ReceiverQuery:
 
     program: RelayProgram
     key: bytes
-    #: Whether only one of the virtual IP's hosts was asked.
+    #: Whether only some of the virtual IP's programs were asked about.
     is_partial: bool
     packets: list[Packet] = field(default_factory=list)
     #: How many of the packets were sent before the query. A "no" says nothing about the later ones.
@@ -68,6 +68,9 @@ class ReceiverQueries:
     _on_result: Callable[[ReceiverQuery, HostAnswer], None]
     _backlogs: dict[RelayProgram, _Backlog] = field(default_factory=dict)
 
+    def has_backlog(self, program: RelayProgram) -> bool:
+        return program in self._backlogs
+
     def is_pending(self, program: RelayProgram, key: bytes) -> bool:
         return program in self._backlogs and key in self._backlogs[program].queries
 
@@ -86,11 +89,18 @@ class ReceiverQueries:
             query.covered = len(query.packets)
 
     def begin(
-        self, program: RelayProgram, packet: Packet, vip: bytes, addresses: tuple[bytes, bytes], only_epoch: bytes = b""
+        self,
+        program: RelayProgram,
+        packet: Packet,
+        vip: bytes,
+        addresses: tuple[bytes, bytes],
+        only_epoch: bytes = b"",
+        only_hosts: Mapping[str, int] | None = None,
     ) -> bool:
         """Ask the hosts with `vip`, or just the relay `only_epoch`. Return False if there are none.
 
-        `addresses` are the source and the destination for the header.
+        `addresses` are the source and the destination for the header. `only_hosts` limits the query to some hosts, and
+        there to the program of an instance number, unless that is 0.
         """
         identity = program.identity
         assert identity is not None
@@ -104,11 +114,14 @@ class ReceiverQueries:
         peers = [
             RemotePeer(*relay, datagram.ASK, 0, *endpoints, identity.tags, host=host, party=party_for(host, identity))
             for host, relay in relays.items()
-            if only_epoch in (b"", relay.incarnation)
+            if only_epoch in (b"", relay.incarnation) and (only_hosts is None or host in only_hosts)
         ]
+        if only_hosts:
+            for peer in peers:
+                peer.instance = only_hosts[peer.host]
         if not peers:
             return False
-        query = ReceiverQuery(program, sent.key(), is_partial=bool(only_epoch))
+        query = ReceiverQuery(program, sent.key(), is_partial=bool(only_epoch or only_hosts))
         if self._backlogs.setdefault(program, _Backlog()).add(query, packet):
             self._hosts.ask(peers, partial(self._finish, query))
         return True

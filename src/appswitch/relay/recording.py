@@ -10,6 +10,7 @@ from appswitch.model.routing.results import Deny, GoOutside, Reach, Refuse
 from appswitch.model.service import UDP, Service
 from appswitch.relay.packets import Packet, Reason, table_form
 from appswitch.relay.program import RelayProgram
+from appswitch.table import redirects
 from appswitch.table.outcomes import Outcomes
 from appswitch.table.store import Table
 
@@ -60,5 +61,5 @@ class ConversationRecorder:
         """Return the flow record for this packet, without an outcome."""
         identity, destination = program.identity, table_form(packet.destination)
         assert identity is not None
-        name = next(iter(self._table.names_of(vip_and_destination(identity, destination)[0]) or ()), None)
+        name = redirects.service_name(self._table, identity, destination)
         return Flow(identity.label, program.id, name, unpack(destination), packet.port, UDP)

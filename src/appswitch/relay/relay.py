@@ -46,6 +46,9 @@ from appswitch.table.store import Table
 DNS_PORT = 53
 PACKET_BUDGET = 64  # per device and iteration of the loop, so that no program can starve the others
 _MAX_FINAL_READS = 1024  # of the device of a program that has ended; more than a device queues
+#: Seconds for which such a program stays attached at most, and between two checks whether it must.
+_MAX_LINGER = 1.0
+_LINGER_INTERVAL = 0.01
 
 log = logging.getLogger("appswitch.relay")
 
@@ -179,9 +182,18 @@ class Relay:
                 codec.send(self._control, messages.Tagged(request))
             case messages.DetachDevice(program_id) if ended := self._programs.get(program_id):
                 self._drain(ended)
-                self._detach(ended)
-                self._resolvers.forget(program_id)
-                self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
+                self._retire(ended, time.monotonic() + _MAX_LINGER)
+
+    def _retire(self, ended: RelayProgram, deadline: float) -> None:
+        """Detach a program that has ended, once none of its datagrams waits for another host's answer."""
+        if self._programs.get(ended.id) is not ended:
+            return
+        if self._datagrams.has_backlog(ended) and time.monotonic() < deadline:
+            self._loop.call_later(_LINGER_INTERVAL, partial(self._retire, ended, deadline))
+            return
+        self._detach(ended)
+        self._resolvers.forget(ended.id)
+        self._queries.forget(ended, is_last=not self._programs.is_in_use(ended.namespace))
 
     def _attach(self, program: RelayProgram) -> None:
         self._resolver_file.refresh()

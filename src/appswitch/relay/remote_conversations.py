@@ -121,7 +121,7 @@ class RemoteConversations:
                 peer.failing = any((row.host, row.program) == instance and row.state in FAILING for row in rows)
             elif (row := self._table.service(peer.row)) is not None:
                 endpoint, peer.failing = PeerEndpoint(row.real, row.epoch), row.state in FAILING
-            if endpoint != (peer.address, peer.epoch):
+            if endpoint != (peer.address, peer.epoch) or (peer.is_superseded and peer.is_superseded()):
                 return False
             peer.version = version
         return True
@@ -268,6 +268,7 @@ class RemoteConversations:
         row = self._table.service(original.row) if original.row else None
         host = original.host if row is None else row.host
         peer = replace(original, address=address, port=received.source_port, row=b"", host=host, version=0)
+        peer.is_superseded = None
         if received.kind == datagram.DATA:  # the sender may be another instance with the same address
             peer.instance = 0
 
@@ -291,6 +292,8 @@ class RemoteConversations:
         if reply_hop is None or reply_hop.rewrite is None:
             return None
         program: RelayProgram = reply_hop.to
+        if program_of(received.instance) not in (0, program.id):
+            return None  # it is meant for another instance
         if not program.has_socket_for(*reply_hop.rewrite._replace(source_port=received.source_port)):
             return None
         # A reply carries no tags. Policy was checked when the program started the conversation.
@@ -357,6 +360,8 @@ class RemoteConversations:
             return
         receivers, denials = [], []
         for program in islice(self._programs_at(received.destination), MAX_CANDIDATES):
+            if program_of(received.instance) not in (0, program.id):
+                continue
             match self._check_receiver(program, received):
                 case None:
                     receivers.append(program.service_row(received.port, received.destination))
