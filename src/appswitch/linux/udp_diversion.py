@@ -62,7 +62,7 @@ class UdpDiversion:
 
     def __init__(self, beside: socket.socket) -> None:
         self._beside = beside
-        self._netfilter: socket.socket | None = None  # closing it right after a change would block for milliseconds
+        self._netfilter: socket.socket | None = None
         self._raw: socket.socket | None = None
 
     def install(self, device: str, addresses: Collection[bytes], *, dns: bool) -> None:
@@ -90,10 +90,16 @@ class UdpDiversion:
             self._raw = raw
         self._raw.sendto(packet, socket.MSG_DONTWAIT, ("::1", 0))
 
+    def close_netlink(self) -> None:
+        """Close the socket that `install` has used. Right after a change, that blocks for an RCU grace period."""
+        if self._netfilter is not None:
+            self._netfilter.close()
+            self._netfilter = None
+
     def close(self) -> None:
-        for sock in (self._netfilter, self._raw):
-            if sock is not None:
-                sock.close()
+        self.close_netlink()
+        if self._raw is not None:
+            self._raw.close()
 
     def _open(self, family: int, protocol: int) -> socket.socket:
         return other_namespace.socket_beside(self._beside.fileno(), family, socket.SOCK_RAW, protocol)

@@ -130,7 +130,7 @@ class UdpRouter:
         self._receiver_queries = ReceiverQueries(self._host_queries, table, self._on_query_result)
         self.has_backlog = self._receiver_queries.has_backlog
         self._receivers = Receivers(table, self._by_vip)
-        self._loopback = loopback = Loopback(table, self._by_vip)
+        self._loopback = loopback = Loopback(loop, table, self._by_vip)
         self._engine_ports = EnginePorts(
             loop, table, outcomes, flows, routes.virtual, kept, saved, self._egress.release
         )

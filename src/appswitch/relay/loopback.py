@@ -15,6 +15,7 @@ from collections.abc import Mapping, Sequence
 
 from appswitch.launch.namespace_setup import DEVICE
 from appswitch.linux.rules import RoutingRule, Rules
+from appswitch.linux.timers import Timers
 from appswitch.model.address import LOOPBACK4, LOOPBACK6
 from appswitch.relay.packets import packed
 from appswitch.relay.program import RelayProgram
@@ -22,6 +23,8 @@ from appswitch.table.store import Table
 
 #: The ports that routing rules divert: all that a rule can name, except that of DNS.
 _ROUTED_PORTS = ((1, 52), (54, 65534))
+#: Seconds after which the kernel has finished with a change of rules.
+_CLOSE_DELAY = 0.25
 
 log = logging.getLogger("appswitch.relay")
 
@@ -29,7 +32,8 @@ log = logging.getLogger("appswitch.relay")
 class Loopback:
     """Installs the diversions. `by_vip` has this host's attached programs, and its owner keeps it up to date."""
 
-    def __init__(self, table: Table, by_vip: Mapping[bytes, Sequence[RelayProgram]]) -> None:
+    def __init__(self, timers: Timers, table: Table, by_vip: Mapping[bytes, Sequence[RelayProgram]]) -> None:
+        self._timers = timers
         self._table = table
         self._by_vip = by_vip
         self._diverted: dict[RelayProgram, frozenset[bytes]] = {}
@@ -75,6 +79,7 @@ class Loopback:
         except OSError as error:
             self._warn_of_routing_rules(error)
             self._set_routing_rules(program, rules, wanted - {LOOPBACK6})
+        self._timers.call_later(_CLOSE_DELAY, program.diversion.close_netlink)
 
     def _warn_of_routing_rules(self, error: OSError) -> None:
         if not self._has_warned:
