@@ -3,6 +3,7 @@
 import itertools
 import os
 import signal
+import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 
@@ -12,7 +13,8 @@ from appswitch.model.address import pack, unpack
 from appswitch.model.identity import ULA
 from support import modes
 from support.hosts import Host, Hosts
-from support.program import wait_until
+from support.program import DEADLINE, wait_until
+from support.released import Versions, use
 from system.service.acting import Actor
 
 Start = Callable[..., Actor]
@@ -231,3 +233,69 @@ def test_routing_rules_stand_in_for_nftables(hosts, udp_on: Start) -> None:
         exchange(sender, server, sender("gethostbyname('plain')"))
     assert client("ask('::1', 514)") == "ECONNREFUSED"
     assert "load the modules nft_socket" in (lab[0].run_dir / "switch.log").read_text()
+
+
+def test_a_hostname_leads_to_its_instance_as_soon_as_that_has_the_port(cluster: Hosts, udp_on: Start) -> None:
+    instances = [udp_on(cluster[index % 2], "web", options=[f"--hostname=web-{index}"]) for index in range(4)]
+    client = udp_on(cluster[0], "browser")
+    instances[3]("s = udp(514)")
+    cluster[0].wait_service("web", 514)
+    addresses = client("[gethostbyname(f'web-{index}') for index in range(3)]")
+    for index, address in enumerate(addresses[:2]):
+        client("early = c = udp()")
+        exchange(client, instances[3], address)  # the rest of the name serves a port that the instance lacks
+        with stopped(cluster[0], "router"):
+            instances[index]("s = udp(514)")
+            for sender in (client, instances[2], instances[index]):
+                sender("c = udp()")
+                exchange(sender, instances[index], address)
+        wait_until(lambda: len(cluster[0].services("web")) == 2, lambda: "its row")
+        client("c = early")
+        exchange(client, instances[index], address)
+        instances[index]("s.close()")
+        wait_until(lambda: len(cluster[0].services("web")) == 1, lambda: "its row to go")
+
+
+def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, udp_on: Start) -> None:
+    here, there = cluster
+    server = udp_on(there, "announced")
+    server("known = udp(513); echo(known)")
+    here.wait_service("announced", 513)
+    client = udp_on(here, "announced")
+    wait_until(lambda: client(f"ask('{there.address}', 513)") == "?", lambda: "the host's addresses")
+    assert udp_on(here, "unrelated")(f"ask('{there.address}', 513)") == "ECONNREFUSED"
+    server("s = udp(0)")
+    client("c = udp()")
+    exchange(client, server, there.address)
+    with there.namespace.call(lambda: socket.socket(type=socket.SOCK_DGRAM)) as native:
+        native.bind(("", 514))
+        native.settimeout(DEADLINE)
+        client(f"c.sendto(b'outside', ('{there.address}', 514))")
+        assert native.recv(10) == b"outside"
+    server("s = udp(514)")
+    here.wait_service("announced", 514)
+    exchange(client, server, there.address)
+
+
+@pytest.mark.slow
+def test_a_released_member_works_and_takes_part_after_its_upgrade(hosts, udp_on: Start, appswitch_command, public):
+    new, old = lab = hosts(2)
+    use(old, Versions(appswitch_command, public, "0.4.0").released)
+    lab.up()
+    near, far, sibling = (udp_on(host, "mixed") for host in (new, old, old))
+    for server, port, host in ((near, 514, old), (far, 515, new)):
+        server(f"s = udp({port}, '::')")
+        host.wait_service("mixed", port)
+        client = udp_on(host, f"client-{port}")
+        client("c = udp()")
+        exchange(client, server, client("gethostbyname('mixed')"))
+        assert client("ask('mixed', 9)") == "ECONNREFUSED"
+    assert near("ask('127.0.0.1', 515)") == "ECONNREFUSED"
+    use(old, appswitch_command)
+    old.up("--upgrade")
+    assert udp_on(old, "mixed")("ask('::1', 9)") == "ECONNREFUSED"  # the new relay has attached the others by now
+    for address, (client, server) in itertools.product(
+        ("127.0.0.1", "::1"), ((near, far), (far, near), (sibling, far))
+    ):
+        client(f"c = udp(host={address!r})")
+        exchange(client, server, address)
