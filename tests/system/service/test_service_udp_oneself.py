@@ -7,6 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
+from appswitch.container import firewall
 from appswitch.linux import features
 from support import modes
 from support.needs import need
@@ -133,6 +134,8 @@ def test_a_lone_program_has_no_rules(udp_actor: Start) -> None:
     other = udp_actor(ip="10.41.6.1")
     assert other("ask('127.0.0.1', 4600)") == "?!"
     assert "ip daddr 127.0.0.0/8 dup to" in rules(alone)
+    if os.geteuid() == 0:  # in a container, they must not count as its firewall
+        assert not firewall.has_rules_at(f"/proc/{alone.pid}/ns/net")
 
 
 @pytest.mark.parametrize(("sending", "taking"), [("tun-vnet", "packet-vnet"), ("packet", "tun")])
