@@ -3,7 +3,7 @@
 listen() replaces the program's TCP socket (the *native* one) by a Unix listener, adds a row to the service table, and
 may open a *real port*: a TCP port of the host for clients on other hosts. Sockets are identified by SO_COOKIE.
 
-close() is never trapped and raises no event, so a periodic sweep asks the kernel which listeners still exist. The
+close() is never trapped, so a periodic sweep asks the kernel which listeners still exist. The
 worker keeps no copy of a listener, because that would keep it open. Only a blocked accept() does, as without AppSwitch,
 and another process that has the native socket (`shared_listeners`).
 """
@@ -37,6 +37,7 @@ from appswitch.table.codec import service_key
 from appswitch.table.store import Table
 from appswitch.trap import listener_options, orphans, shared_listeners, visible_listeners
 from appswitch.trap.accepting import BlockedAccepts
+from appswitch.trap.close_watch import CloseWatch
 from appswitch.trap.events import Events
 from appswitch.trap.inbound import real_port
 from appswitch.trap.inbound.real_port import RealPorts
@@ -108,6 +109,7 @@ class Listeners:
         self._supervisor = supervisor
         self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store)
         self.changed = changed
+        self._closes = CloseWatch(events, self._on_close)
         #: Called in each sweep, which is shortly after calls that may have made connections.
         self.on_sweep: list[Callable[[], object]] = []
         #: Whether sweeps continue without trapped calls, because a component needs to notice each close promptly.
@@ -222,6 +224,15 @@ class Listeners:
         listener_options.persist(listener)
         listener_options.publish_window(listener.cookie, listener.options)
         self.sweep_soon()
+
+    def watch_for_close(self, listener: Listener, fd: int) -> None:
+        """Notice the close of the Unix listener `fd` at once if it has a real port, which would go on accepting."""
+        if self._hosts.node.host:
+            self._closes.add(fd, listener.cookie)
+
+    def _on_close(self, cookie: int) -> None:
+        if (listener := self._by_cookie.get(cookie)) is not None:
+            self.drop(listener)
 
     def _register(self, listener: Listener) -> None:
         self._by_cookie[listener.cookie] = self._natives[listener.native_cookie] = listener

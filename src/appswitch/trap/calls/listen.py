@@ -156,6 +156,7 @@ def _create_listener(
         listener.options, listener.inherited = options, inherited
         try:
             publish(worker, listener)
+            worker.listeners.watch_for_close(listener, unix_listener.fileno())
             _install(worker, program, call, listener, held, unix_listener)
             worker.listeners.changed(listener.row)
         except BaseException:

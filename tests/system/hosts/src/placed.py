@@ -69,7 +69,10 @@ def open_server(label, protocol, address, port, forked):
 
 
 def close_server(label):
+    """Close a server. The trapped call after that returns when the switch has had its turn."""
     _closers.pop(label)[1]()
+    with net.socket() as sock:
+        sock.getsockname()
 
 
 def request(protocol, host, port, blocking):
