@@ -23,4 +23,5 @@ def test_placement_changes_no_result(hosts, actor_file, python, owner, pytestcon
                 for (request, expected), (_, result) in zip(native, placed, strict=True)
                 if result != expected
             ]
-    assert not differences, "\n".join(differences)
+    if differences:
+        pytest.fail("\n".join(differences[:10]))
