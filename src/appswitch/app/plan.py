@@ -48,6 +48,10 @@ class Part(NamedTuple):
     is_needed: bool  # another part depends on it
 
     @property
+    def has_exclusive_ports(self) -> bool:
+        return "--exclusive-ports" in self.options
+
+    @property
     def label(self) -> str:
         """The part's name in the switch's listings."""
         return self.host if self.kind == EXTERNAL else f"{self.host}/{self.key.rpartition('/')[2]}"

@@ -9,7 +9,14 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any
 
-from appswitch.model.capabilities import ADDED_IN_0_2, ALLOW_LISTS, HOST_PORTS, KERNEL_BIND, RESTART_CALLS
+from appswitch.model.capabilities import (
+    ADDED_IN_0_2,
+    ALLOW_LISTS,
+    EXCLUSIVE_PORTS,
+    HOST_PORTS,
+    KERNEL_BIND,
+    RESTART_CALLS,
+)
 from appswitch.model.capabilities import CURRENT as CURRENT
 
 
@@ -27,10 +34,13 @@ def needed_to_run(request: Mapping[str, Any]) -> dict[str, str]:
     """Map each option of a `register` request that not every switch supports to the capability that it needs."""
     options = request["options"]
     needed = {f"--{name.replace('_', '-')}": "health" for name in options if name.startswith("health")}
+    # A Procfile implies --exclusive-ports, and must still start under an older switch. `app up` warns instead.
+    is_part = any(tag.startswith("app.part=") for tag in request.get("tags") or ())
     for used, option, capability in (
         (request["hostname"] is not None, "--hostname", "hostname"),
         ("weight" in options, "--weight", "balancing"),
         (options.get("balance") in ("least-connections", "hash"), f"--balance {options.get('balance')}", "balancing"),
+        (options.get("exclusive_ports") and not is_part, "--exclusive-ports", EXCLUSIVE_PORTS),
         (options["at"], "--at", "gateways"),
         (options.get("open"), "--open", "apps"),
         (options.get("host_port"), "--host-port", HOST_PORTS),

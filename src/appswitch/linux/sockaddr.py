@@ -31,3 +31,9 @@ def encode(family: int, address: bytes, port: int, scope: int = 0) -> bytes:
     if family == AF_INET6:
         return _IN6.pack(AF_INET6, port.to_bytes(2, "big"), address, scope)
     return _IN.pack(AF_INET, port.to_bytes(2, "big"), address[12:])
+
+
+def is_of_family(raw: bytes, family: int) -> bool:
+    """Return whether this is a complete address of the family AF_INET or AF_INET6."""
+    minimum = IN_SIZE if family == AF_INET else IN6_MINIMUM
+    return len(raw) >= minimum and int.from_bytes(raw[:2], "little") == family

@@ -141,6 +141,7 @@ class ProgramSpec:
         ("round-robin", "random", "spread", "least-connections", "hash"),
     )
     weight = Count("its share of its service's connections, 1 to 1000", default=1, maximum=1000)
+    exclusive_ports = Flag("share no port with other programs of its name on this host: the second gets EADDRINUSE")
     health = Text(
         "CHECK", "health check; it gets no traffic while this fails: tcp[:PORT], http[:PORT]:/PATH or cmd:COMMAND"
     )

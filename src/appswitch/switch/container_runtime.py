@@ -389,6 +389,7 @@ def _request_like(entry: ProgramEntry) -> wire.Message:
         ProgramSpec.transport: options.transport,
         ProgramSpec.balance: options.balance,
         ProgramSpec.weight: options.weight,
+        ProgramSpec.exclusive_ports: options.exclusive_ports or None,
         ProgramSpec.restart_calls: options.restart_calls,
         ProgramSpec.egress: options.egress,
         ProgramSpec.egress_allow: [options.egress_allow] if options.egress_allow else [],

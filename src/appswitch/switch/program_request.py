@@ -90,6 +90,7 @@ def _options(spec: ProgramSpec) -> ProgramOptions:
         balance=spec.balance,
         egress=spec.egress,
         weight=spec.weight,
+        exclusive_ports=spec.exclusive_ports,
         health=health.check_of(spec),
         wait_for=tuple(map(_wait_for, spec.wait_for)),
         wait_timeout=spec.wait_timeout,

@@ -52,6 +52,7 @@ from appswitch.trap.namespaces import NestedNamespace, is_nested
 from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.options import WorkerSettings
 from appswitch.trap.pending_installs import PendingInstalls
+from appswitch.trap.port_claims import PortClaims
 from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram
 from appswitch.trap.relay_client import RelayClient
@@ -145,6 +146,7 @@ class Worker:
         live_ends = LiveEnds(self.table, self.diag, self.programs, self.accepted)
         self.ends: Final[Ends] = Ends(settings.ends, settings.index, lambda: live_ends.cookies(self.ends))
         self.bound_clients = BoundClients(self.ends, self.diag)
+        self.port_claims = PortClaims()
         self.relay = RelayClient(self.events)  # talks to the process that forwards UDP
         self.listeners: Final = Listeners(
             self.table,
@@ -275,6 +277,7 @@ class Worker:
             connect.close()
         self.accepted.forget_program(program.number)
         self.bound_clients.forget_program(program)
+        self.port_claims.forget_program(program)
         self.source_ports.forget(program.identity.vip)
 
     def end_of(self, cookie: int, sock: Borrowed) -> End | None:

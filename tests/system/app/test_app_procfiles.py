@@ -3,6 +3,7 @@
 import os
 import socket
 from functools import partial
+from pathlib import Path
 
 import pytest
 
@@ -93,3 +94,24 @@ def test_a_fifo_and_a_folder_for_each_copy_in_an_ascii_locale(folder):
         assert command.wait() == 0, command
     assert (command.output(), (shop.path / "dätä/ascii/seen").read_text()) == ("ü\n", "éü\n" * 3)
     assert "FIFO" not in shop.app("down", "--as", "unused").stderr
+
+
+TWO_PARTS = '[one]\nrun = "DEV"\nready = "listen"\ninstances = 2\n[two]\nrun = "DEV"\nready = "listen"\n'
+
+
+@pytest.mark.parametrize(
+    ("file", "text", "ports"),
+    [
+        ("Procfile", "one: DEV\ntwo: DEV", {5173, 5174}),
+        ("app.toml", f"exclusive-ports = true\n{TWO_PARTS}", {5173, 5174}),
+        ("app.toml", f"{TWO_PARTS}exclusive-ports = false", {5173}),
+    ],
+    ids=["procfile", "exclusive", "shared"],
+)
+def test_parts_that_want_the_same_port(folder, roots_host, python, file, text, ports):
+    shop = folder("rivals", text.replace("DEV", f"{python} dev.py"), file)
+    shop.write("dev.py", (Path(__file__).with_name("src") / "first_free_port.py").read_text())
+    shop.write(".foreman", "formation: one=2,two=1")
+    errors = shop.app("up", "-d").stderr
+    assert {row["port"] for row in roots_host.wait_service("rivals", count=3)} == ports
+    assert ("set exclusive-ports = true" in errors) == (len(ports) == 1)

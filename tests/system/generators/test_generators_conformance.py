@@ -120,3 +120,12 @@ def test_go_calls_nginx_which_calls_node(shared: GeneratorSwitch, go_program: Ca
     nginx.send_signal(signal.SIGHUP)  # it replaces its workers
     assert shared.check(get, status=0).stdout == "hello"
     assert (nginx.terminate(), node.terminate()) == (0, 0)
+
+
+def test_an_exclusive_port_has_one_holder(actor: Actors) -> None:
+    first, second = (actor("lock", options=["--exclusive-ports"]) for _ in range(2))
+    for take in ("held = listen(80, reuse=SO_REUSEADDR)", "held = socket(type=SOCK_DGRAM); held.bind(('', 80))"):
+        first(take)
+        assert second.errno(take) == "EADDRINUSE"
+        first("held.close()")
+        second(take)

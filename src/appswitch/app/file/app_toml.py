@@ -14,14 +14,14 @@ from appswitch.app.file.document import EXTERNAL, INCLUDE, ONCE, RUN, AppEntry, 
 from appswitch.model import host_ports
 from appswitch.model.identity import Refusal, check_address, check_name
 from appswitch.model.policy.document.positions import Positions
-from appswitch.model.program_spec import FIELDS, Flag, Repeated
+from appswitch.model.program_spec import FIELDS, Flag, ProgramSpec, Repeated
 from appswitch.text.similar import similar_names
 from appswitch.text.toml_limits import TooComplex, check_limits
 
 _KINDS = (RUN, ONCE, INCLUDE)
 _OPTIONS = {field.option: field for field in FIELDS}
 _PART_KEYS = (*_KINDS, "needs", "dir", "env", "env-file", "instances", "restart", "ready", "stop-signal", *_OPTIONS)
-_SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT)
+_SHARED_OPTIONS = (allow_lists.ALLOW, allow_lists.AUDIT, ProgramSpec.exclusive_ports.option)
 _TOP_KEYS = ("name", "ip", "strict", "env", "env-file", "host-ports", *_SHARED_OPTIONS)
 _INCLUDE_KEYS = (INCLUDE, "needs", "env")
 #: Maps the keys of Compose and other tools to ours, for suggestions in error messages.

@@ -31,7 +31,7 @@ from appswitch.app.plan import TRANSPORT_OPTION, Part, Plan, digest, identity_op
 from appswitch.model import app_tags, host_ports
 from appswitch.model.address import pack
 from appswitch.model.identity import Refusal, check_name
-from appswitch.model.program_spec import FIELDS, ProgramSpec, Repeated
+from appswitch.model.program_spec import FIELDS, Flag, ProgramSpec, Repeated
 from appswitch.switch.program_request import check_request
 from appswitch.text.similar import similar_names
 
@@ -39,6 +39,8 @@ from appswitch.text.similar import similar_names
 MAX_NAME_LENGTH = 128
 #: The values of options of `appswitch run`, by name without `--`.
 Options = dict[str, list[str]]
+_EXCLUSIVE = ProgramSpec.exclusive_ports.option
+_FLAGS = {field.option for field in FIELDS if isinstance(field, Flag)}
 
 
 class Source(NamedTuple):
@@ -161,6 +163,8 @@ class Planner:
             raise FileError(document.path, entry.line_of(INCLUDE), f"{host} belongs to this application: use needs")
         options = {key: list(values) for key, values in entry.options.items()} | {"name": [host]}
         options.pop(AUDIT, None)
+        if options.pop(_EXCLUSIVE, document.options.get(_EXCLUSIVE)) == ["true"]:
+            options[_EXCLUSIVE] = ["true"]
         if options.get("egress") != ["deny"]:
             options |= scope.outbound(entry).options()
         if scope.host_ports:
@@ -312,7 +316,7 @@ def _run_arguments(path: str, entry: AppEntry, options: Options, tags: list[str]
 
 
 def _as_arguments(options: Options) -> list[str]:
-    return [f"--{key}" if key == AUDIT else f"--{key}={value}" for key, values in options.items() for value in values]
+    return [f"--{key}" if key in _FLAGS else f"--{key}={value}" for key, values in options.items() for value in values]
 
 
 def _without(options: Options, key: str) -> Options:

@@ -8,6 +8,7 @@ from collections.abc import Callable, Mapping, Sequence
 from appswitch.app.file import document
 from appswitch.app.file.document import LISTEN, ONCE, RUN, AppEntry, AppFile, FileError
 from appswitch.app.plan import PROCESS_VARIABLE
+from appswitch.model.program_spec import ProgramSpec
 from appswitch.text.number import whole
 
 _FIRST_PORT, _PORT_STEP = 5000, 100
@@ -45,6 +46,7 @@ def parse(
         raise FileError(path, 1, "the formation in .foreman starts none of these processes: add all=1 to it")
     for entry in entries.values():
         entry.env = {PROCESS_VARIABLE: f"{entry.name}.1"}
+        entry.options[ProgramSpec.exclusive_ports.option] = ["true"]
     for index, entry in enumerate(entry for entry in entries.values() if entry.kind == RUN):
         entry.env["PORT"] = str(first_port + _PORT_STEP * index)
         entry.instances = counts[entry.name]

@@ -281,6 +281,8 @@ class Runner:
             self._warned.add((port, labels))
             if instance := next((inst for inst in self._all_instances() if inst.part.label in labels), None):
                 text = f"warning: {' and '.join(labels)} listen on port {port}, so they share its connections"
+                if not instance.part.has_exclusive_ports:
+                    text += ": to refuse the second, set exclusive-ports = true"
                 self._report(instance.part.key, instance.name, text)
 
     def _warn_of_udp(self, instance: PartInstance, program: ObservedProgram) -> None:

@@ -26,7 +26,7 @@ from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
 from appswitch.control.requests import ReserveNames
 from appswitch.launch import confine
-from appswitch.model.capabilities import HOST_PORTS
+from appswitch.model.capabilities import EXCLUSIVE_PORTS, HOST_PORTS
 from appswitch.model.focus import MAX_REMEMBERED
 from appswitch.model.identity import Refusal, check_name
 
@@ -171,6 +171,11 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
     with find_or_start_switch(option) as switch:
         needed = {"`appswitch app`": "apps"} | ({"host ports": HOST_PORTS} if in_use(plan) else {})
         client.require(switch.run_dir, needed)
+        if any(part.has_exclusive_ports for part in plan.parts.values()):
+            try:
+                client.require(switch.run_dir, {"exclusive ports": EXCLUSIVE_PORTS})
+            except client.Unsupported as error:
+                warn(str(error))
         _reserve_names(switch.run_dir)
         return switch.run_dir
 

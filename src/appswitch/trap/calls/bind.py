@@ -1,9 +1,9 @@
 """Handles a program's trapped bind(2), which takes effect in its own network namespace, whose `lo` has its virtual IP.
 
 For TCP, an ephemeral port must be one that no other program of the same virtual IP serves, or the two would become
-instances of one service. Any other port is left to the kernel, unless connections use it (`trap.bound_ports`). UDP has
-no listen(), so its bind() creates the service, and is reported to the relay, the process that forwards datagrams.
-Sockets are identified by `cookie` (SO_COOKIE).
+instances of one service. Any other port is left to the kernel, unless connections use it (`trap.bound_ports`) or it is
+exclusive (`trap.port_claims`). UDP has no listen(), so its bind() creates the service, and is reported to the relay,
+the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOKIE).
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import errno
 import os
 import time
 from collections.abc import Container, Iterator
-from contextlib import AbstractContextManager, contextmanager
+from contextlib import AbstractContextManager, contextmanager, suppress
 from functools import partial
 from socket import (
     AF_INET,
@@ -31,10 +31,12 @@ from socket import (
 from appswitch.linux import capabilities, libc, sockaddr
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
+from appswitch.model.port_conflicts import PortBinding
 from appswitch.trap import bound_ports, own_addresses, port_range
 from appswitch.trap.calls import host_loopback, restarts
 from appswitch.trap.interruptions import remember_for_thread
 from appswitch.trap.namespaces import is_nested, is_of_host
+from appswitch.trap.port_claims import binding_for
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.sockets import name_of, temporary_option
 from appswitch.trap.worker import Worker
@@ -83,16 +85,42 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
                 return
         if not _was_bound_earlier(worker, program, sock, cookie):
             is_left_over = port != 0 and _is_only_left_over(worker, program, call, sock, raw)
-            # The kernel would read the address that the program gave.
-            if port and not is_left_over and (raw == given or _lacks_privilege(program, call, sock, port)):
+            # The kernel would read the address that the program gave, and we would not learn the result.
+            needs_worker = raw != given or program.options.exclusive_ports
+            if port and not is_left_over and (not needs_worker or _lacks_privilege(program, call, sock, port)):
+                if (binding := _requested_binding(sock, raw)) is not None:
+                    worker.port_claims.check(program, binding)
                 program.proceed(call)
                 return
-            with _recording_bind(worker, sock, cookie):
+            with _recording_bind(worker, sock, cookie), claiming_port(worker, program, call, sock, sock, raw):
                 if not port:
                     bind_ephemeral(worker, program, sock, raw)
                 elif code := _bind_port(sock, raw, is_left_over=is_left_over):
                     raise Failure(code)
         restarts.answer_bind(worker, program, call, cookie)
+
+
+def _requested_binding(sock: Borrowed, raw: bytes) -> PortBinding | None:
+    """Return what a bind() asks for, or None if that is any port or if the kernel has another error for it."""
+    if any(raw[2:4]) and sockaddr.is_of_family(raw, sock.getsockopt(SOL_SOCKET, SO_DOMAIN)) and not _is_bound(sock):
+        return binding_for(sock, sockaddr.decode(raw))
+    return None
+
+
+@contextmanager
+def claiming_port(
+    worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, sock: Borrowed, raw: bytes
+) -> Iterator[None]:
+    """Claim the port that the block binds `sock` to, for the program's socket `held`. Raises Failure(EADDRINUSE)."""
+    if (binding := _requested_binding(sock, raw)) is not None:
+        with worker.port_claims.claiming(program, call, held, binding):
+            yield
+        return
+    yield
+    if program.options.exclusive_ports:
+        # The port has been chosen, and that cannot be undone if another program happens to have it too.
+        with suppress(Failure), worker.port_claims.claiming(program, call, held, binding_for(sock, name_of(sock))):
+            pass
 
 
 def _is_only_left_over(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, raw: bytes) -> bool:
@@ -179,9 +207,7 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
         program.announced.discard(cookie)
         program.announcing.pop(cookie, None)
         with _recording_bind(worker, sock, cookie):
-            code = raw_bind(sock.fileno(), raw)
-            if code == errno.EADDRINUSE and port == _DNS_PORT:
-                code = _bind_beside_resolver(sock, raw)
+            code = _claim_and_bind_udp(worker, program, call, sock, raw)
             if port and not code and program.engine is not None:
                 _open_at_engine(worker, program, call, sock, port if announced else 0)
                 return
@@ -202,6 +228,20 @@ def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: B
     name = name_of(sock)
     if not worker.relay.open_port(program.number, cookie, announced, name, is_dual, lambda _: waiting.resume(reply)):
         waiting.resume(reply)
+
+
+def _claim_and_bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, raw: bytes) -> int:
+    """Return the errno, or 0."""
+    try:
+        with claiming_port(worker, program, call, sock, sock, raw):
+            code = raw_bind(sock.fileno(), raw)
+            if code == errno.EADDRINUSE and int.from_bytes(raw[2:4], "big") == _DNS_PORT:
+                code = _bind_beside_resolver(sock, raw)
+            if code:
+                raise Failure(code)
+    except Failure as failure:
+        return failure.errno
+    return 0
 
 
 def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
@@ -270,6 +310,8 @@ def bind_ephemeral(
         if (is_large_range and (vip, port) in recent) or port in taken or worker.table.lookup(vip, port)[0]:
             continue
         if worker.bound_clients.reserves(program, sock, (address, port)):
+            continue
+        if worker.port_claims.is_claimed(program, port):
             continue
         code = raw_bind(fd, raw[:2] + port.to_bytes(2, "big") + raw[4:])
         if code != errno.EADDRINUSE:

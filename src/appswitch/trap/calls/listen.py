@@ -28,6 +28,7 @@ from appswitch.trap import listener_options, shared_listeners, sigpipe, socket_h
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.options import TCP
+from appswitch.trap.port_claims import binding_for
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import Listener, name_of
 from appswitch.trap.worker import Worker
@@ -124,18 +125,19 @@ def _create_listener(
     if port == 0:
         bind_ephemeral(worker, program, sock, sockaddr.encode(family, address, 0))
         address, port = name_of(sock)
-    try:
-        # Listen natively first, so that the kernel detects EADDRINUSE and EINVAL. Old connections do not count.
-        with reusing_address(sock):
-            listen_natively(sock, 1)
-    except Failure as failure:
-        if failure.errno != errno.EADDRINUSE or not worker.listeners.drop_closed(program, port):
-            raise
-        worker.listeners.reserved_ports.when_free(program, port, call, lambda: worker.handle(listen, program, call))
-        return
     flags = program.status_flags(call, number)
-    instance = worker.listeners.new_instance(program)
+    binding = binding_for(sock, (address, port), is_listening=True)
     with closing(_socket.socket(socket.AF_UNIX, SOCK_STREAM | socket.SOCK_CLOEXEC, 0)) as unix_listener:
+        try:
+            # Listen natively first, so that the kernel detects EADDRINUSE and EINVAL. Old connections do not count.
+            with worker.port_claims.claiming(program, call, held, binding, unix_listener), reusing_address(sock):
+                listen_natively(sock, 1)
+        except Failure as failure:
+            if failure.errno != errno.EADDRINUSE or not worker.listeners.drop_closed(program, port):
+                raise
+            worker.listeners.reserved_ports.when_free(program, port, call, lambda: worker.handle(listen, program, call))
+            return
+        instance = worker.listeners.new_instance(program)
         unix_listener.bind(_path(instance))
         unix_listener.listen(backlog)
         if flags & os.O_NONBLOCK:

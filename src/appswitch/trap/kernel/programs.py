@@ -28,7 +28,7 @@ from appswitch.model.service import KERNEL_LISTENER, TCP
 from appswitch.peer import tcp
 from appswitch.trap import new_descriptors, own_addresses
 from appswitch.trap.calls import HANDLERS, listen, restarts
-from appswitch.trap.calls.bind import bind_ephemeral, raw_bind
+from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.kernel import inbound
@@ -37,6 +37,7 @@ from appswitch.trap.kernel.inbound import KernelListener
 from appswitch.trap.kernel.outbound import FallbackPort
 from appswitch.trap.kernel.tcp_tables import TcpTables
 from appswitch.trap.namespaces import is_in_switch_namespace
+from appswitch.trap.port_claims import binding_for
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
 from appswitch.trap.sockets import name_of
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -186,7 +187,7 @@ class KernelCalls:
             if state.bound or not tcp.has_failed(sock):  # `has_failed` tests for TCP_CLOSE, the state of a new socket
                 code = raw_bind(twin.fileno(), raw)  # the kernel checks the address first, and the port last
                 raise Failure(errno.EINVAL if code in (0, errno.EADDRINUSE) else code)
-            with bound_sockets.occupied(wanted_port):
+            with bound_sockets.occupied(wanted_port), claiming_port(self._worker, program, call, sock, twin, raw):
                 self._bind_twin(program, twin, raw)
             address, port = name_of(twin)
         bound = layout.BOUND_PORT if is_any(address) else layout.BOUND_ADDRESS
@@ -234,8 +235,9 @@ class KernelCalls:
             address = state.local if has_address else ANY4 if twin.family == AF_INET else ANY
             port = state.local_port if state.bound else 0
             self._bind_twin(program, twin, twin_address(program, twin, address, port))
-            listen.listen_natively(twin, 1)
-            self._open(program, sock, hooks, twin, backlog)
+            with worker.port_claims.claiming(program, call, sock, binding_for(twin, name_of(twin), is_listening=True)):
+                listen.listen_natively(twin, 1)
+                self._open(program, sock, hooks, twin, backlog)
         worker.compiled_maps.reply_when_current(program, call)
 
     def _open(self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:

@@ -1,0 +1,45 @@
+"""Decides when two programs of one virtual IP cannot both have a port (`--exclusive-ports`)."""
+
+from __future__ import annotations
+
+from typing import NamedTuple
+
+from appswitch.model.address import ANY, is_any, is_v4
+
+
+class PortOwner(NamedTuple):
+    """Whether a program has exclusive ports, and its part of an application, or ""."""
+
+    is_exclusive: bool
+    part: str
+
+    def excludes(self, other: PortOwner) -> bool:
+        """Return whether the two programs' sockets can conflict. Instances of one part always share."""
+        return (self.is_exclusive or other.is_exclusive) and not (self.part and self.part == other.part)
+
+
+class PortBinding(NamedTuple):
+    """What bind(2) and listen(2) compare of two sockets. `is_dual` is true for IPv6 without IPV6_V6ONLY."""
+
+    port: int
+    protocol: int
+    address: bytes
+    is_dual: bool
+    reuses_address: bool
+    reuses_port: bool
+    is_listening: bool
+
+
+def conflicts(new: PortBinding, held: PortBinding) -> bool:
+    """Return whether Linux would refuse `new` with EADDRINUSE because of `held`."""
+    if (new.protocol, new.port) != (held.protocol, held.port) or not (_covers(new, held) or _covers(held, new)):
+        return False
+    if new.reuses_port and held.reuses_port:
+        return False
+    return not (new.reuses_address and held.reuses_address and not held.is_listening)
+
+
+def _covers(one: PortBinding, other: PortBinding) -> bool:
+    if is_v4(one.address) == is_v4(other.address):
+        return one.address == other.address or is_any(one.address)
+    return one.address == ANY and one.is_dual
