@@ -90,7 +90,7 @@ static bool is_to_itself(const struct attempt *attempt)
 static bool has_plain_own_port(const struct attempt *attempt)
 {
     Object listener = attempt->listener;
-    int native = listener ? (int)GET_INT(listener, native) : -1;
+    int native = listener && !IS(listener, is_shared) ? (int)GET_INT(listener, native) : -1;
     return length(attempt->rows) == 1 && native >= 0 && is_own_socket(attempt->call->program, native) &&
            !int_option(native, IPPROTO_TCP, TCP_DEFER_ACCEPT);
 }
@@ -246,8 +246,6 @@ bool connect_local(struct attempt *attempt)
     if ((listener || registered == IMMOVABLE) && has_window(attempt))
         return false;
     attempt->waiter = listener ? waiter_first(listener) : NULL;
-    if (listener && !attempt->waiter && IS(listener, is_shared))
-        METHOD(FINAL(GET(core.listeners, shared)), check, listener);
     if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
         return false;
     attempt_set_addresses(attempt, UNIX);

@@ -75,7 +75,6 @@ from appswitch.trap.option_oracle import OptionOracle
 from appswitch.trap.pending_installs import PendingInstalls
 from appswitch.trap.port_range import SourcePorts
 from appswitch.trap.program import TrappedProgram, as_int, read_options
-from appswitch.trap.shared_listeners import SharedListeners
 from appswitch.trap.table_waiters import TableWaiters
 from appswitch.trap.transports import acceptors, dups, egress_plans, full_queue, remote, unix
 from appswitch.trap.transports.attempt import Attempt
@@ -96,7 +95,7 @@ WaitingCall = waiting_calls.WaitingCall
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
-    OptionSets, Interruptions, PendingInstalls, SharedListeners,
+    OptionSets, Interruptions, PendingInstalls,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),

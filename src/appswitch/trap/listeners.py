@@ -105,7 +105,7 @@ class Listeners:
         self._instances = itertools.count(time.monotonic_ns() & 0xFFFFFF)
         self._events = events
         self.reserved_ports = ReservedPorts(events, pending, supervisor)
-        self.shared: Final = shared_listeners.SharedListeners(events, supervisor, self.sweep_soon)
+        self.shared: Final = shared_listeners.SharedListeners(events, supervisor, self._drop_if_closed)
         self._supervisor = supervisor
         self.real_ports = RealPorts(table, events, hosts, new_acceptor, self.reserved_ports.store)
         self.changed = changed
@@ -233,6 +233,12 @@ class Listeners:
     def _on_close(self, cookie: int) -> None:
         if (listener := self._by_cookie.get(cookie)) is not None:
             self.drop(listener)
+
+    def _drop_if_closed(self, listener: Listener) -> None:
+        self.accepting.has_waiters(listener)  # a cancelled accept() must not keep it open
+        if not self._still_open([listener]):
+            self.drop(listener)
+        self.sweep_soon()
 
     def _register(self, listener: Listener) -> None:
         self._by_cookie[listener.cookie] = self._natives[listener.native_cookie] = listener
@@ -432,7 +438,7 @@ class Listeners:
             return still_reserved
         for listener in on_port:
             self.accepting.has_waiters(listener)  # a cancelled accept() must not keep it open
-            self.shared.check(listener)
+            self.shared.check(listener.cookie)
         still_open = self._still_open(on_port)
         closed = [listener for listener in on_port if listener.cookie not in still_open]
         self.drop(*closed)

@@ -13,7 +13,7 @@ from typing import NamedTuple
 
 from appswitch.linux import libc, other_namespace
 from appswitch.linux.seccomp import Call
-from appswitch.linux.view import view
+from appswitch.linux.view import View, view
 from appswitch.peer.listening import PersistentWindows
 from appswitch.trap.events import Events
 from appswitch.trap.link_local import encode_name
@@ -59,15 +59,7 @@ class ReservedPorts:
         listener.holder = 0, -1  # that process is the other program's
         try:
             with other_namespace.socket_beside(program.diag.fileno(), listener.family) as native:
-                apply_options(native, listener.options)
-                for level, name, value in listener.inherited:
-                    native.setsockopt(level, name, value)
-                if listener.family == socket.AF_INET6:
-                    native.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not listener.row.dual)
-                address = encode_name(program, None, listener.family, listener.name)
-                with temporary_option(native, socket.SOL_SOCKET, socket.SO_REUSEADDR, (1).to_bytes(4, "little")):
-                    libc.call("bind", native.fileno(), address, len(address))
-                    native.listen(1)
+                reserve_with(native, program, listener)
                 if listener.native >= 0:
                     os.close(listener.native)
                 listener.native = native.detach()
@@ -103,6 +95,19 @@ class ReservedPorts:
         # A container's port may be held for a sibling that has exited. Waiting for a stranger's does no harm.
         at_port = (item for item in self._closing.values() if item.port == port)
         return [item for item in at_port if item.program == program.number or program.engine is not None]
+
+
+def reserve_with(native: View, program: TrappedProgram, listener: Listener) -> None:
+    """Make a new socket of the program's namespace listen at a listener's address, with its options. Raises OSError."""
+    apply_options(native, listener.options)
+    for level, name, value in listener.inherited:
+        native.setsockopt(level, name, value)
+    if listener.family == socket.AF_INET6:
+        native.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, not listener.row.dual)
+    address = encode_name(program, None, listener.family, listener.name)
+    with temporary_option(native, socket.SOL_SOCKET, socket.SO_REUSEADDR, (1).to_bytes(4, "little")):
+        libc.call("bind", native.fileno(), address, len(address))
+        native.listen(1)
 
 
 def key_of(cookie: int) -> str:

@@ -2,8 +2,11 @@
 
 listen() can replace the descriptors of its own process only. The parent of `uvicorn --reload` keeps the original, and
 natively that goes on listening between two children. So the worker holds the Unix listener on behalf of such processes,
-and gives it to them at their first listen() or accept(). It looks whether any is left when one exits, in each sweep,
-before a bind() to the port, and when a client connects.
+and gives it to them at their first listen() or accept().
+
+The original reserves the port meanwhile, and the worker keeps no copy of it, so that its last close() raises an event.
+The listener's own TCP socket (`Listener.native`) is an unbound one, which takes the port after that. In case the event
+is missing, the holders are also checked in each sweep, before a bind() to the port, and when a client connects.
 
 The next worker's copy waits in the queue of a socket that the supervisor holds. Unlike a copy in the supervisor itself,
 the worker can close that one at once.
@@ -15,19 +18,21 @@ import os
 import select
 import socket
 import struct
-from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import dataclass, field
 
-from appswitch.linux import libc, namespace, other_namespace
+from appswitch.linux import libc, namespace, other_namespace, pidfd
 from appswitch.linux.fd_passing import send_with_fds
-from appswitch.linux.view import view
+from appswitch.linux.view import View, view
 from appswitch.peer import handoff
 from appswitch.peer.tcp import reset_on_close
-from appswitch.trap import socket_holders
+from appswitch.trap import answers, socket_holders
+from appswitch.trap.close_watch import CloseWatch
 from appswitch.trap.events import Events
 from appswitch.trap.link_local import encode_name
 from appswitch.trap.program import TrappedProgram
+from appswitch.trap.reserved_ports import reserve_with
 from appswitch.trap.socket_holders import Descriptor
 from appswitch.trap.sockets import Listener
 from appswitch.trap.supervisor_link import SupervisorLink
@@ -48,8 +53,7 @@ class _Shared:
     fd: int
     store: socket.socket
     inode: int
-    holder: Descriptor | None = None
-    exit_watch: ExitStack = field(default_factory=ExitStack)
+    holder: Descriptor | None
     arrival_watch: ExitStack = field(default_factory=ExitStack)
 
 
@@ -58,27 +62,41 @@ def take_stored(stored: dict[str, list[int]]) -> dict[int, int]:
     return {int(key.removeprefix(_PREFIX)): stored.pop(key)[0] for key in list(stored) if key.startswith(_PREFIX)}
 
 
-def find_holder(program: TrappedProgram, inode: int) -> Descriptor | None:
-    return socket_holders.find(namespace.of_socket(program.diag.fileno()), program.engine is not None, inode)
+def find_holder(program: TrappedProgram, inode: int, except_pid: int = 0) -> Descriptor | None:
+    """Return a descriptor of the socket with this inode in one of the program's processes, or None."""
+    sockets = socket_holders.sockets_in(namespace.of_socket(program.diag.fileno()), program.engine is not None)
+    return next((holder for found, holder in sockets if found == inode and holder.pid != except_pid), None)
+
+
+def detach_original(listener: Listener) -> None:
+    """Replace a new listener's copy of the original with an unbound socket, before the supervisor gets a copy."""
+    with suppress(OSError), other_namespace.socket_beside(listener.native, listener.family) as unbound:
+        owner = os.fstat(listener.native)
+        os.fchown(unbound.fileno(), owner.st_uid, owner.st_gid)  # SO_REUSEPORT compares the users
+        os.dup2(unbound.fileno(), listener.native, inheritable=False)
+        listener.replaced_cookie = listener.native_cookie
 
 
 class SharedListeners:
-    """The listeners that a worker holds open. `on_release` is called when one may have been closed."""
+    """The listeners that a worker holds open. `on_release` gets one whose original has been closed."""
 
-    def __init__(self, events: Events, supervisor: SupervisorLink, on_release: Callable[[], object]) -> None:
+    def __init__(self, events: Events, supervisor: SupervisorLink, on_release: Callable[[Listener], object]) -> None:
         self._events = events
         self._supervisor = supervisor
         self._on_release = on_release
         self._by_cookie: dict[int, _Shared] = {}
+        #: The listeners that were held, and have yet to take their port from the original.
+        self._unreserved: dict[int, _Shared] = {}
+        self._closes = CloseWatch(events, self.check)
 
     def add(self, program: TrappedProgram, listener: Listener, fd: int, inode: int, holder: Descriptor) -> None:
         """Hold a copy of the Unix listener `fd` for as long as a process has the original with this inode."""
         store, sender = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_NONBLOCK)
         with sender:
             send_with_fds(sender, _MESSAGE.pack(inode), [fd])
-        shared = _Shared(program, listener, os.dup(fd), store, inode)
+        shared = _Shared(program, listener, os.dup(fd), store, inode, holder)
         self._supervisor.store(f"{_PREFIX}{listener.cookie}", program.number, [store.fileno()])
-        self._start(shared, holder)
+        self._start(shared)
 
     def recover(self, program: TrappedProgram, cookie: int, listener: Listener | None, store_fd: int) -> None:
         """Take ownership of a socket from `take_stored`. `listener` is None if it has been closed."""
@@ -90,7 +108,7 @@ class SharedListeners:
             if rights:
                 (inode,) = _MESSAGE.unpack(data)
                 fd = int.from_bytes(rights[0][2], "little")
-                self._start(_Shared(program, listener, fd, store, inode), find_holder(program, inode))
+                self._start(_Shared(program, listener, fd, store, inode, find_holder(program, inode)))
                 return
         self._close_store(cookie, store)
 
@@ -98,48 +116,59 @@ class SharedListeners:
         """Return a new descriptor of the Unix listener, or -1 if it is not held."""
         return os.dup(self._by_cookie[listener.cookie].fd) if listener.is_shared else -1
 
-    def check(self, listener: Listener) -> None:
-        """Let go of a listener if no process has its original any more."""
-        shared = self._by_cookie.get(listener.cookie)
+    def check(self, cookie: int) -> None:
+        """Let go of the listener with this cookie if no process has its original any more."""
+        shared = self._by_cookie.get(cookie)
         if shared is not None and not (shared.holder and shared.holder.has(shared.inode)):
-            self._follow(shared, find_holder(shared.program, shared.inode))
+            shared.holder = find_holder(shared.program, shared.inode)
+            if shared.holder is None:
+                self.release(shared.listener)
+                self._unreserved[cookie] = shared
+                self._on_release(shared.listener)
+        if (shared := self._unreserved.get(cookie)) is not None:
+            with suppress(OSError):  # the original's close() has not finished, so the next check tries again
+                if not _is_bound(shared.listener):
+                    reserve_with(view(shared.listener.native), shared.program, shared.listener)
+                del self._unreserved[cookie]
 
     def check_all(self) -> None:
-        for shared in list(self._by_cookie.values()):
-            self.check(shared.listener)
+        for cookie in [*self._by_cookie, *self._unreserved]:
+            self.check(cookie)
+
+    def attach_original(self, listener: Listener) -> None:
+        """Undo `detach_original`, so that the listener's TCP socket has the port."""
+        self.check(listener.cookie)
+        if (shared := self._by_cookie.get(listener.cookie)) is not None and not _is_bound(listener):
+            with _original(shared) as original:
+                os.dup2(original.fileno(), listener.native, inheritable=False)
 
     def release(self, listener: Listener) -> None:
         """Close both copies of a listener, if it is held."""
+        self._unreserved.pop(listener.cookie, None)
         if (shared := self._by_cookie.pop(listener.cookie, None)) is None:
             return
         listener.is_shared = False
-        shared.exit_watch.close()
         shared.arrival_watch.close()
         os.close(shared.fd)
         self._close_store(listener.cookie, shared.store)
-        self._on_release()
 
     def _close_store(self, cookie: int, store: socket.socket) -> None:
         with store:
             store.recv(_MESSAGE.size)  # this discards the descriptor
         self._supervisor.forget(f"{_PREFIX}{cookie}")
 
-    def _start(self, shared: _Shared, holder: Descriptor | None) -> None:
+    def _start(self, shared: _Shared) -> None:
+        cookie = shared.listener.cookie
         shared.listener.is_shared = True
-        self._by_cookie[shared.listener.cookie] = shared
+        self._by_cookie[cookie] = shared
         self._await_arrival(shared)
-        self._follow(shared, holder)
+        with suppress(OSError), _original(shared) as original:
+            self._closes.add(original.fileno(), cookie)
+        self.check_after_call(cookie)
 
-    def _follow(self, shared: _Shared, holder: Descriptor | None) -> None:
-        """Watch for the exit of a holder, or release the listener if there is none."""
-        shared.exit_watch.close()
-        shared.holder = holder
-        if holder is None:
-            self.release(shared.listener)
-            return
-        with suppress(OSError):  # it has just exited, which the next check finds
-            process = shared.exit_watch.enter_context(libc.closing_fd(os.pidfd_open(holder.pid)))
-            shared.exit_watch.callback(self._events.on_readable(process, lambda: self.check(shared.listener)))
+    def check_after_call(self, cookie: int) -> None:
+        """Run `check` when the current handler has closed its copy of the original, and before it is answered."""
+        answers.queued.appendleft(lambda: self.check(cookie))
 
     def _await_arrival(self, shared: _Shared) -> None:
         def on_arrival() -> None:
@@ -147,7 +176,7 @@ class SharedListeners:
             accepts = shared.listener.accepts
             timer = self._events.call_later(_ARRIVAL_INTERVAL, lambda: self._examine_queue(shared, accepts))
             shared.arrival_watch.callback(self._events.cancel, timer)
-            self.check(shared.listener)
+            self.check(shared.listener.cookie)
 
         shared.arrival_watch.callback(self._events.on_readable(shared.fd, on_arrival))
 
@@ -157,21 +186,36 @@ class SharedListeners:
         if events & handoff.SHUTDOWN_EVENTS:
             return
         self._await_arrival(shared)
-        with suppress(OSError):
-            _set_readable(shared.program, shared.listener, bool(events) and shared.listener.accepts == accepts_before)
+        with suppress(OSError), _original(shared) as original:
+            is_readable = bool(events) and shared.listener.accepts == accepts_before
+            _set_readable(shared.program, shared.listener, original, is_readable)
 
 
-def _set_readable(program: TrappedProgram, listener: Listener, is_readable: bool) -> None:
-    """Put an empty connection into the queue of a listener's TCP socket, or remove it. Raises OSError."""
-    if listener.native < 0 or is_readable == (handoff.poll_now(listener.native) == select.POLLIN):
+def _is_bound(listener: Listener) -> bool:
+    return bool(view(listener.native).getsockname()[1])
+
+
+@contextmanager
+def _original(shared: _Shared) -> Iterator[View]:
+    """Borrow the original from its holder. Raises OSError if that no longer has it."""
+    if shared.holder is None or not shared.holder.has(shared.inode) or (copy := pidfd.copy_of(*shared.holder)) < 0:
+        raise ProcessLookupError
+    with libc.closing_fd(copy):
+        if os.fstat(copy).st_ino != shared.inode:
+            raise ProcessLookupError
+        yield view(copy)
+
+
+def _set_readable(program: TrappedProgram, listener: Listener, original: View, is_readable: bool) -> None:
+    """Put an empty connection into the original's queue, or remove it. Raises OSError."""
+    if handoff.poll_now(original.fileno()) != (0 if is_readable else select.POLLIN):
         return
-    native = view(listener.native)
     if is_readable:
-        address = encode_name(program, native, listener.family, listener.name)
+        address = encode_name(program, original, listener.family, listener.name)
         program.connection_ports.add(listener.name[1])
         with other_namespace.socket_beside(listener.native, listener.family) as client:
             client.setblocking(False)
             libc.call("connect", client.fileno(), address, len(address))
     else:
-        with socket.socket(fileno=native._accept()[0]) as accepted:  # type: ignore[attr-defined]
+        with socket.socket(fileno=original._accept()[0]) as accepted:  # type: ignore[attr-defined]
             reset_on_close(accepted)

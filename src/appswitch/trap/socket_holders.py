@@ -46,13 +46,8 @@ def sockets_in(namespace: int, is_container: bool) -> Iterator[tuple[int, Descri
                     yield int(link[len(_PREFIX) : -1]), Descriptor(pid, number)
 
 
-def find(namespace: int, is_container: bool, inode: int) -> Descriptor | None:
-    """Return a descriptor of the socket with this inode, or None if no process of the namespace has it."""
-    return next((descriptor for found, descriptor in sockets_in(namespace, is_container) if found == inode), None)
-
-
 def find_in_family(tid: int, number: int, inode: int) -> Descriptor | None:
-    """Like `find`, but look only where one fork() puts a thread's descriptor: in its parent and its children."""
+    """Look for a thread's socket only where one fork() puts it: at the same number in its parent and children."""
     relatives = procfs.read_text(f"/proc/{tid}/task/{tid}/children").split()
     with suppress(IndexError):  # the thread has exited
         relatives.insert(0, procfs.read_text(f"/proc/{tid}/stat").rpartition(")")[2].split()[1])

@@ -5,7 +5,6 @@ from contextlib import ExitStack, closing, suppress
 
 import pytest
 
-from support.program import wait_until
 from system.service.acting import source, start_actor
 from system.service.killing import kill, status
 
@@ -63,4 +62,5 @@ def test_a_childs_listener_lives_as_long_as_its_parents_socket(new_switch, actor
         parent("in_child(lambda: server.listen() or take(server)[0].send(b'hello'))")
         assert client("read_all(waiting)") == "hello"
         parent("server.close()")
-        wait_until(lambda: client.errno("call('web', 80).close()") == "ECONNREFUSED", lambda: "a refusal")
+        parent("socket().getsockname()")  # its worker has had its turn after that
+        assert client.errno("call('web', 80)") == "ECONNREFUSED"

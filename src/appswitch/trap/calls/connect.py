@@ -408,8 +408,6 @@ def _reserve(attempt: Attempt, row: Service) -> Listener | _socket.socket:
     listener = _select_instance(attempt, row)
     if listener is not None and listener.waiting and attempt.worker.listeners.accepting.has_waiters(listener):
         return listener
-    if listener is not None and listener.is_shared:
-        attempt.worker.listeners.shared.check(listener)
     return handoff.open_carrier(row.listener)
 
 

@@ -14,7 +14,7 @@ import os
 import socket
 import struct
 import time
-from contextlib import closing, suppress
+from contextlib import closing
 from socket import AF_INET, AF_INET6, SO_DOMAIN, SO_TYPE, SOCK_STREAM, SOL_SOCKET
 
 from appswitch.linux import credentials, pidfd, sockaddr
@@ -30,6 +30,7 @@ from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.options import TCP
 from appswitch.trap.port_claims import binding_for
 from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, cookie_of
+from appswitch.trap.socket_holders import Descriptor
 from appswitch.trap.sockets import Listener, name_of
 from appswitch.trap.worker import Worker
 
@@ -98,12 +99,13 @@ def _listen_again(
     worker: Worker, program: TrappedProgram, call: Call, held: Borrowed, existing: Listener, backlog: int
 ) -> None:
     """Replace a shut-down listener with a new one. TCP can listen again after shutdown(), but a Unix socket cannot."""
+    worker.listeners.shared.attach_original(existing)
     native = view(os.dup(existing.native))
     try:
         options, inherited = existing.options, existing.inherited
         for level, name, value in inherited:  # the new Unix listener gets these from the native socket
             if _try_set(native, level, name, value):
-                program.touch(existing.native_cookie, level, name)
+                program.touch(cookie_of(native), level, name)
         worker.listeners.drop(existing)
         _create_listener(worker, program, call, native, held, existing.family, backlog)
         if (successor := worker.listeners.replacement_for(cookie_of(native))) is not None:
@@ -157,9 +159,18 @@ def _create_listener(
         listener.holder = program.group(call.tid), number
         listener.options, listener.inherited = options, inherited
         try:
+            inode = os.fstat(held.fileno()).st_ino
+            other_holder = _other_holder(program, call, held, inode)
+            if other_holder is not None and held is sock:
+                shared_listeners.detach_original(listener)
             publish(worker, listener)
             worker.listeners.watch_for_close(listener, unix_listener.fileno())
-            _install(worker, program, call, listener, held, unix_listener)
+            try:
+                program.exchange(call, number, held.fileno(), unix_listener.fileno())
+            except (FileNotFoundError, ProcessLookupError):  # after a signal, the restarted call adopts the listener
+                other_holder = other_holder or Descriptor(*listener.holder)
+            if other_holder is not None:
+                worker.listeners.shared.add(program, listener, unix_listener.fileno(), inode, other_holder)
             worker.listeners.changed(listener.row)
         except BaseException:
             worker.listeners.drop(listener)
@@ -175,24 +186,12 @@ def _reply_when_listening(worker: Worker, program: TrappedProgram, call: Call, l
     worker.compiled_maps.reply_when_current(program, call)
 
 
-def _install(
-    worker: Worker, program: TrappedProgram, call: Call, listener: Listener, held: Borrowed, new: _socket.socket
-) -> None:
-    """Replace `held` in the calling process, and keep the listener open for all who still have that socket.
-
-    After a signal the caller may be one of them. Its restarted call then adopts the listener.
-    """
-    number = as_int(call.a0)
-    inode = os.fstat(held.fileno()).st_ino
-    with suppress(FileNotFoundError, ProcessLookupError):
-        program.exchange(call, number, held.fileno(), new.fileno())
+def _other_holder(program: TrappedProgram, call: Call, held: Borrowed, inode: int) -> Descriptor | None:
+    """Return a descriptor of the call's socket in another process, or None."""
     # A search of all processes is slow, and most servers listen right after their own bind().
-    if program.last_bound.get(call.tid) == cookie_of(held) and program.generator.valid(call):
-        holder = socket_holders.find_in_family(call.tid, number, inode)
-    else:
-        holder = shared_listeners.find_holder(program, inode)
-    if holder is not None:
-        worker.listeners.shared.add(program, listener, new.fileno(), inode, holder)
+    if program.last_bound.get(call.tid) == cookie_of(held):
+        return socket_holders.find_in_family(call.tid, as_int(call.a0), inode)
+    return shared_listeners.find_holder(program, inode, except_pid=program.group(call.tid))
 
 
 def _path(instance: int) -> str:
@@ -287,7 +286,7 @@ def adopt(worker: Worker, program: TrappedProgram, call: Call, native: Borrowed,
     except BaseException:
         os.close(copy)
         raise
-    worker.listeners.shared.check(listener)
+    worker.listeners.shared.check_after_call(listener.cookie)
     listener.holder = program.group(call.tid), caller_fd
     listener_options.persist(listener)
     return sock

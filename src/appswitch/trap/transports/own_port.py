@@ -57,5 +57,5 @@ def _natives(attempt: Attempt) -> list[View]:
     """Return the native sockets that may receive the connection. With SO_REUSEPORT, the kernel picks one of several."""
     program, listeners = attempt.program, attempt.worker.listeners
     own = (listeners.get(row.cookie) for row in attempt.reach.instances if row.program == program.number)
-    natives = (view(listener.native) for listener in own if listener is not None and listener.native >= 0)
+    natives = (view(each.native) for each in own if each is not None and each.native >= 0 and not each.is_shared)
     return list(filter(program.owns, natives))

@@ -68,13 +68,13 @@ def uvicorn(scene: Scene) -> None:
 
 @UVICORN.case("--reload, curl during a reload", "deb:curl")
 def uvicorn_reload(scene: Scene) -> None:
-    source = scene.source("wsgi_app.py")
+    scene.source("wsgi_app.py")
     command = [f"{scene.venv}/uvicorn", "--reload", "--host", "0.0.0.0", "--port", "80", "wsgi_app:asgi"]
     server = scene.server("web", command, 80, env={"BLOB": f"{scene.work}/blob"})
 
     def save_and_request() -> bool:
         if "Reloading" not in server.errors():
-            source.touch()
+            (scene.work / "wsgi_app.py").touch()
         scene.client(scene.repeated(["curl", "-sSf", "http://web/blob"], 10, 2))
         return server.errors().count("Started server process") > 1
 

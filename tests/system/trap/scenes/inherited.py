@@ -89,5 +89,14 @@ def the_socket_is_sent_to_the_process_that_listens() -> object:
     return greet(server), client.recv(9)
 
 
+@scene
+def the_port_stays_taken_when_every_holder_has_listened() -> object:
+    server = bound()
+    _, port = server.getsockname()
+    Child(server.listen).answer()
+    server.listen()
+    return told(listening, port=port)
+
+
 if __name__ == "__main__":
     main()
