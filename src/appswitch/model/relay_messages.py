@@ -26,20 +26,11 @@ class WhoListens(NamedTuple):
     own_address: bytes = bytes(16)
 
 
-class WillBind(NamedTuple):
-    """Announces that a program is about to bind a UDP port. The relay answers when it is ready."""
-
-    program: int
-    port: int
-    number: bytes
-
-
 class Bound(NamedTuple):
-    """Reports a finished UDP bind(2). `cookie` is the SO_COOKIE, and `announced` the port of its `WillBind`, or 0."""
+    """Reports a finished UDP bind(2). `cookie` is the SO_COOKIE."""
 
     program: int
     cookie: int
-    announced: int
 
 
 class ContainerBound(NamedTuple):
@@ -50,7 +41,6 @@ class ContainerBound(NamedTuple):
 
     program: int
     cookie: int
-    announced: int
     address: bytes
     port: int
     dual: bool
@@ -64,13 +54,12 @@ class RelayAnswer(NamedTuple):
     yes: bool
 
 
-Message = WhoListens | WillBind | Bound | ContainerBound | RelayAnswer
+Message = WhoListens | Bound | ContainerBound | RelayAnswer
 
 _FORMATS: dict[type[Message], tuple[bytes, struct.Struct]] = {
     WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s16s")),
-    WillBind: (b"W", struct.Struct(f"!QH{ID_SIZE}s")),
-    Bound: (b"B", struct.Struct("!QQH")),
-    ContainerBound: (b"O", struct.Struct(f"!QQH16sH?{ID_SIZE}s")),
+    Bound: (b"B", struct.Struct("!QQ")),
+    ContainerBound: (b"O", struct.Struct(f"!QQ16sH?{ID_SIZE}s")),
     RelayAnswer: (b"A", struct.Struct(f"!{ID_SIZE}s?")),
 }
 #: The receive size. It exceeds every message, so that a longer datagram is not truncated to a valid one.

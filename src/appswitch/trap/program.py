@@ -158,10 +158,6 @@ class TrappedProgram:
         self.requested_reset: set[int] = set()
         #: Other programs' listeners on which it has called accept().
         self.foreign_listeners: set[int] = set()
-        #: UDP sockets whose coming bind() the relay process has acknowledged. The repeated call then binds.
-        self.announced: set[int] = set()
-        #: Sockets whose bind() waits for the relay, each with its deadline on the monotonic clock.
-        self.announcing: dict[int, float] = {}
         #: (Connection, peer address) accepted in a nested namespace for an interrupted call, by listener cookie.
         self.undelivered: dict[int, tuple[int, bytes]] = {}
         #: The program's epoll in `AcceptedSockets`, which also closes it, or -1 until it is needed.

@@ -12,7 +12,7 @@ from contextlib import ExitStack, suppress
 
 from appswitch.model import relay_messages
 from appswitch.model.address import ANY
-from appswitch.model.relay_messages import ID_SIZE, Bound, ContainerBound, Message, RelayAnswer, WhoListens, WillBind
+from appswitch.model.relay_messages import ID_SIZE, Bound, ContainerBound, Message, RelayAnswer, WhoListens
 from appswitch.trap.events import Events
 
 _MAX_UNANSWERED = 1024
@@ -32,19 +32,15 @@ class RelayClient:
         """Ask whether any host has a listener at this address (`WhoListens`). `on_answer` may never be called."""
         self._send(WhoListens(destination, port, self._expect(on_answer), own_address))
 
-    def announce(self, program: int, port: int, on_answer: AnswerCallback) -> None:
-        """Announce a UDP bind() before it is made. `on_answer` is called when the relay is ready, if ever."""
-        self._send(WillBind(program, port, self._expect(on_answer)))
-
-    def udp_bound(self, program: int, cookie: int, announced: int = 0) -> None:
-        """Ask the relay to rescan the program's UDP sockets. `announced` is the port, if `announce` was used for it."""
-        self._send(Bound(program, cookie, announced))
+    def udp_bound(self, program: int, cookie: int) -> None:
+        """Ask the relay to rescan the program's UDP sockets."""
+        self._send(Bound(program, cookie))
 
     def open_port(
-        self, program: int, cookie: int, announced: int, name: tuple[bytes, int], dual: bool, on_answer: AnswerCallback
+        self, program: int, cookie: int, name: tuple[bytes, int], dual: bool, on_answer: AnswerCallback
     ) -> bool:
         """Like `udp_bound`, and call `on_answer` when a container's port is open. Return whether it was sent."""
-        return self._send(ContainerBound(program, cookie, announced, *name, dual, self._expect(on_answer)))
+        return self._send(ContainerBound(program, cookie, *name, dual, self._expect(on_answer)))
 
     def _expect(self, on_answer: AnswerCallback) -> bytes:
         """Register a callback, and return the id of its request."""

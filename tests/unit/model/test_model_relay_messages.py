@@ -8,15 +8,13 @@ from appswitch.model.relay_messages import (
     Message,
     RelayAnswer,
     WhoListens,
-    WillBind,
     decode,
     encode,
 )
 
 MESSAGES = [
     WhoListens(bytes(range(16)), 65535, b"12345678"),
-    WillBind(7, 53, b"12345678"),
-    Bound(7, 2**64 - 1, 53),  # as long as the one before
+    Bound(7, 2**64 - 1),
     RelayAnswer(b"12345678", False),
 ]
 

@@ -9,7 +9,6 @@ the process that forwards datagrams. Sockets are identified by `cookie` (SO_COOK
 from __future__ import annotations
 
 import errno
-import os
 import time
 from collections.abc import Container, Iterator
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -41,12 +40,8 @@ from appswitch.trap.program import Borrowed, Failure, TrappedProgram, as_int, co
 from appswitch.trap.sockets import name_of, temporary_option
 from appswitch.trap.worker import Worker
 
-#: The directory of `relay.loopback`, relative to the run directory.
-_SHARED_DIR = "shared"
-#: Seconds to wait for the relay to prepare a bind(). It may have died, or be delayed by a busy machine.
+#: Seconds to wait for the relay to open a container's port. It may have died, or be delayed by a busy machine.
 _RELAY_TIMEOUT = 2.0
-#: The maximum number of a program's bind() calls that are remembered while they wait for the relay.
-_MAX_TRACKED = 4096
 #: A port is not reused until this many others were, because a peer on another host may still know its previous use.
 _MAX_RECENT_PORTS = 1024
 _DNS_PORT = 53
@@ -195,30 +190,24 @@ def _bind_udp(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowe
     if _was_bound_earlier(worker, program, sock, cookie):
         if port:
             # The previous worker may have died before it reported this.
-            worker.relay.udp_bound(program.number, cookie, port)
+            worker.relay.udp_bound(program.number, cookie)
     elif restarts.repeats_bind(raw, sock.getsockopt(SOL_SOCKET, SO_DOMAIN), name_of(sock)):
         restarts.answer_repeated_bind(worker, program, call, cookie)
         return
     else:
-        announced = cookie in program.announced
-        if port and not announced and _is_shared(program.identity.vip):
-            _announce(worker, program, call, cookie, port)
-            return
-        program.announced.discard(cookie)
-        program.announcing.pop(cookie, None)
         with _recording_bind(worker, sock, cookie):
             code = _claim_and_bind_udp(worker, program, call, sock, raw)
             if port and not code and program.engine is not None:
-                _open_at_engine(worker, program, call, sock, port if announced else 0)
+                _open_at_engine(worker, program, call, sock)
                 return
-            if port and (announced or not code):
-                worker.relay.udp_bound(program.number, cookie, port if announced else 0)
+            if port and not code:
+                worker.relay.udp_bound(program.number, cookie)
             if code:
                 raise Failure(code)
     restarts.answer_bind(worker, program, call, cookie)
 
 
-def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed, announced: int) -> None:
+def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: Borrowed) -> None:
     """Answer a container's bind() when the relay has opened the port, because a client may then send at once."""
     cookie = cookie_of(sock)
     is_dual = sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET6 and not sock.getsockopt(IPPROTO_IPV6, IPV6_V6ONLY)
@@ -226,7 +215,7 @@ def _open_at_engine(worker: Worker, program: TrappedProgram, call: Call, sock: B
     remember(program.bound_unanswered, cookie)  # a signal may restart the call meanwhile
     waiting.until(time.monotonic() + _RELAY_TIMEOUT, reply)
     name = name_of(sock)
-    if not worker.relay.open_port(program.number, cookie, announced, name, is_dual, lambda _: waiting.resume(reply)):
+    if not worker.relay.open_port(program.number, cookie, name, is_dual, lambda _: waiting.resume(reply)):
         waiting.resume(reply)
 
 
@@ -248,31 +237,6 @@ def _bind_beside_resolver(sock: Borrowed, raw: bytes) -> int:
     """Bind 0.0.0.0:53 despite our loopback resolver. Return the errno, or 0."""
     address = raw[4:8] if sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_INET else raw[8:24]
     return errno.EADDRINUSE if any(address) else _bind_reusing(sock, raw)
-
-
-def _is_shared(vip: bytes) -> bool:
-    """Return whether several programs of this host share the virtual IP, and so its UDP ports (relay.loopback)."""
-    return os.path.exists(f"{_SHARED_DIR}/{vip.hex()}")
-
-
-def _announce(worker: Worker, program: TrappedProgram, call: Call, cookie: int, port: int) -> None:
-    """Park the call until the relay has routed the other programs' datagrams to this port."""
-    waiting = worker.pending.park(program, call)
-
-    def retry() -> None:
-        remember(program.announced, cookie)
-        worker.handle(bind, program, call)
-
-    def cancel_announcement() -> None:
-        if waiting.cancelled:
-            worker.relay.udp_bound(program.number, cookie, port)
-
-    if len(program.announcing) >= _MAX_TRACKED:
-        program.announcing.clear()
-    # A restarted call keeps its first deadline, however often signals interrupt it.
-    waiting.until(program.announcing.setdefault(cookie, time.monotonic() + _RELAY_TIMEOUT), retry)
-    waiting.at_end(cancel_announcement)
-    worker.relay.announce(program.number, port, lambda _: waiting.resume(retry))
 
 
 def _was_bound_earlier(worker: Worker, program: TrappedProgram, sock: Borrowed, cookie: int) -> bool:
