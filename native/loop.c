@@ -124,6 +124,21 @@ static void run_callback(void *argument)
         count(PYTHON_EVENTS);
 }
 
+/* Pass a call to trap/failed_calls.py if it follows an interruption. Otherwise only store its id there. */
+static void follow_interruptions(const struct call *call)
+{
+    enum { LAST_ID, GAP_THREAD };
+    Object failed_calls = GET(call->program, failed_calls);
+    Object interrupted = GET(failed_calls, interrupted);
+    uint64_t *state = words_of(GET(failed_calls, state));
+    bool follows_gap = state[LAST_ID] && call->raw.id != state[LAST_ID] + 1;
+    if (follows_gap || (length(interrupted) && lookup(interrupted, caller_thread(call))))
+        UPKEEP(failed_calls, on_call, call_object(call));
+    state[LAST_ID] = call->raw.id;
+    if (state[GAP_THREAD] != call->raw.pid)
+        state[GAP_THREAD] = 0;
+}
+
 static void serve_program(void *argument)
 {
     struct loop *loop = argument;
@@ -143,6 +158,7 @@ static void serve_program(void *argument)
     count(TRAPS);
     if (!IS(core.listeners, _sweeping))
         METHOD(core.listeners, sweep_soon);
+    follow_interruptions(&call);
     if (!answer_call(&call))
         CALL(loop->answer_in_python, call.program, call_object(&call));
     answers_send();

@@ -15,13 +15,14 @@
         X(option_oracle) X(peers) X(pending) X(receiver) X(remote_connects) X(source_ports) X(table) X(table_waiters) \
         X(wake_ups) X(pending_installs) \
     CLASS(PendingInstalls) X(_map) \
+    CLASS(FailedCalls) X(interrupted) X(on_call) X(state) \
     CLASS(Interruptions) X(connects) X(errors) X(expected_until) X(note) \
     CLASS(WakeUps) X(sample) \
     CLASS(Events) X(_idle) X(_on_activity) X(_callbacks) X(_epoll) X(_placeholder) X(_serve_timers) X(_timers) X(guard) \
         X(report) X(send_answers) \
     CLASS(TrappedProgram) X(_fdinfo) X(_groups) X(_namespace) X(_pidfds) X(accepted) X(acceptors) X(acting_uid) X(copy) \
         X(epolls) X(generator) X(group) X(identity) X(number) X(options) X(refused) X(touch) X(touched) \
-        X(connection_ports) X(engine) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
+        X(connection_ports) X(engine) X(failed_calls) X(signal_tracer) X(touched_log) X(interruptions) X(strays) \
     CLASS(RecordLog) X(_end) X(_map) \
     CLASS(OrderedDict) X(popitem) \
     CLASS(SeccompGenerator) X(fd) \

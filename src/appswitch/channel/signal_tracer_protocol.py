@@ -22,8 +22,8 @@ DETACH = 3
 #: From the tracer: had this thread's interrupted `call` on the descriptor `value` begun to wait? The worker sends the
 #: packet back with the answer in `value`.
 WAS_WAITING = 4
-#: From the tracer: an ignored signal makes this thread repeat its call, which must keep its deadline.
-KEEP_DEADLINE = 5
+#: From the tracer: this thread is about to repeat its call. `value` is 1 if no handler runs first.
+RESTARTED = 5
 
 
 class Packet(NamedTuple):

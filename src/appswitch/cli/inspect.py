@@ -71,7 +71,7 @@ def _allow_list_lines(options: Row) -> list[tuple[str, str]]:
 
 def _restart_lines(program: Row) -> list[tuple[str, str]]:
     if call := program.get("interrupted_call"):
-        return [("restart calls", f"auto: on for program {program['id']} since a signal interrupted {call}()")]
+        return [("restart calls", f"auto: on for program {program['id']} since a signal interrupted {call}")]
     return [("restart calls", "always")] if program["options"].get("restart_calls") == "always" else []
 
 

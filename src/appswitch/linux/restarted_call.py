@@ -21,8 +21,11 @@ _END_MARK = b"" if arch.MACHINE == "aarch64" else struct.pack("=I", 0x46505845)
 _END_DISTANCE = 128 + 64 + len(_END_MARK)
 
 
-def was_restarted(tid: int) -> bool | None:
-    """Return whether the call in which a thread waits was restarted, or None if the thread is not asleep yet."""
+def was_restarted(tid: int, *, or_retried: bool = False) -> bool | None:
+    """Return whether the call in which a thread waits was restarted, or None if the thread is not asleep yet.
+
+    With `or_retried`, it also counts if the call has failed with EINTR, and the program has repeated it at once.
+    """
     try:
         with open(f"/proc/{tid}/syscall", "rb") as file:
             fields = file.read().split()
@@ -33,7 +36,9 @@ def was_restarted(tid: int) -> bool | None:
     stack_pointer = int(fields[-2], 16)
     instruction = int(fields[-1], 16) - INSTRUCTION_SIZE
     stack = _read_below(tid, stack_pointer)
-    return _END_MARK in stack[-_END_DISTANCE:] and struct.pack("=Qq", stack_pointer, instruction) in stack
+    addresses = (instruction, instruction + INSTRUCTION_SIZE) if or_retried else (instruction,)
+    has_frame = any(struct.pack("=Qq", stack_pointer, address) in stack for address in addresses)
+    return has_frame and _END_MARK in stack[-_END_DISTANCE:]
 
 
 def _read_below(tid: int, address: int) -> bytes:

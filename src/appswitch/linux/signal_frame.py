@@ -10,20 +10,25 @@ import errno
 import struct
 
 from appswitch.linux import arch, procmem
-from appswitch.linux.registers import Registers
+from appswitch.linux.registers import INSTRUCTION_SIZE, Registers
 
 _IS_ARM = arch.MACHINE == "aarch64"
 #: The offsets of the result register and of the instruction pointer in struct rt_sigframe.
 _RESULT_OFFSET = 312 if _IS_ARM else 152
 _IP_OFFSET = 568 if _IS_ARM else 176
-_INSTRUCTION_SIZE = 4 if _IS_ARM else 2
+_SVC = bytes.fromhex("010000d4")  # the system call instruction of aarch64
 _ERESTARTSYS = 512
 _WORD = struct.Struct("=q")
 
 
-def may_be_interrupted(call: Registers) -> bool:
+def may_be_interrupted(tid: int, call: Registers) -> bool:
     """Return whether a thread that has stopped for a signal may have left a call that only SA_RESTART would restart."""
-    return _IS_ARM or call.result == -_ERESTARTSYS
+    if not _IS_ARM:
+        return call.result == -_ERESTARTSYS
+    try:
+        return procmem.read(tid, call.ip, len(_SVC)) == _SVC
+    except OSError:
+        return False
 
 
 class SignalFrame:
@@ -37,7 +42,7 @@ class SignalFrame:
         self._call = call
         self._address = Registers(tid).sp
         #: The address of the system call instruction. aarch64 reports a signal with the thread already rewound.
-        self._instruction = call.ip if _IS_ARM else call.ip - _INSTRUCTION_SIZE
+        self._instruction = call.ip if _IS_ARM else call.ip - INSTRUCTION_SIZE
 
     @property
     def exists(self) -> bool:
@@ -46,7 +51,7 @@ class SignalFrame:
 
     def fails_call(self) -> bool:
         """Return whether the call will return EINTR after the handler."""
-        returns_from_call = self._read(_IP_OFFSET) == self._instruction + _INSTRUCTION_SIZE
+        returns_from_call = self._read(_IP_OFFSET) == self._instruction + INSTRUCTION_SIZE
         return returns_from_call and self._read(_RESULT_OFFSET) == -errno.EINTR
 
     def restart_call(self) -> None:

@@ -67,6 +67,7 @@ from appswitch.trap.calls import accept, connect, listen, waiting
 from appswitch.trap.decisions import Decisions, EgressPlan, ProgramBalancer, Rotation
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.events import Events
+from appswitch.trap.failed_calls import FailedCalls
 from appswitch.trap.generators.seccomp import SeccompGenerator
 from appswitch.trap.inbound.arrivals import Arrivals
 from appswitch.trap.interruptions import Interruptions
@@ -95,7 +96,7 @@ WaitingCall = waiting_calls.WaitingCall
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
-    OptionSets, Interruptions, PendingInstalls,
+    OptionSets, Interruptions, FailedCalls, PendingInstalls,
     sockets.Listener, BlockedAccepts, AcceptedSockets, waiting_calls.PendingCalls, WaitingCall, Note, handoff.Buffers,
     handoff.Peers, handoff.Receiver, Hosts, Peer, remote_connect.RemoteConnects, connection.Sender, KeyRing, HeaderKey,
     Windows, Arrivals, Handshake, handshakes.Handshakes, Rotation, type(hashlib.sha256()),

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import errno
 import time
+from collections.abc import Callable
 from typing import NamedTuple, TypeVar
 
 from appswitch.linux.arch import NR
@@ -43,25 +44,33 @@ class TakenError(NamedTuple):
 class Interruptions:
     """The results that a program's threads may ask for again. The dictionaries are keyed by thread."""
 
-    __slots__ = ("_period", "connects", "errors", "expected_until", "repeated")
+    __slots__ = ("_period", "connects", "errors", "expected_until", "on_note", "repeated", "restarts")
 
     def __init__(self) -> None:
         self.connects: dict[int, LostConnect] = {}
         self.errors: dict[int, TakenError] = {}
         #: The number and the socket's cookie of the last call that `calls.restarts` took for a restart.
         self.repeated: dict[int, tuple[int, int]] = {}
+        #: The id of the last call that a signal tracer has announced as a restart.
+        self.restarts: dict[int, int] = {}
+        self.on_note: Callable[[Call], None] = lambda call: None
         #: The monotonic time until which further interruptions are likely.
         self.expected_until = 0.0
         self._period = 0.0
 
     def note(self, call: Call, error: int = errno.ENOENT) -> None:
         """Record that a call was gone when it should get this errno, or 0. The default stands for no result."""
+        self.expect_more()
+        self.on_note(call)
+        if call.nr == NR.connect and error not in _NOT_REPEATED:
+            remember_for_thread(self.connects, call, LostConnect(call.a0, error))
+
+    def expect_more(self) -> None:
+        """Record that a signal has just interrupted some call."""
         now = time.monotonic()
         if now >= self.expected_until:
             self._period = self._period * _PERIOD_GROWTH or _FIRST_PERIOD
         self.expected_until = now + self._period
-        if call.nr == NR.connect and error not in _NOT_REPEATED:
-            remember_for_thread(self.connects, call, LostConnect(call.a0, error))
 
     def take_connect(self, call: Call) -> int | None:
         """Forget the thread's lost connect(), and return its result if this call is for the same descriptor."""

@@ -168,6 +168,7 @@ class WorkerLoop:
         worker.pending.begin(call.tid, program.number)
         worker.counters.add("traps")
         worker.listeners.sweep_soon()
+        program.failed_calls.on_call(call)
         self._answer(program, call)
         self._events.send_answers()
         worker.pending.end()
@@ -265,6 +266,8 @@ class WorkerLoop:
             self._recover(program)
         elif program.number in self._stored:  # it has inherited listeners
             self._recover_listeners(program, self._stored.pop(program.number))
+        if options.allows_signal_tracer:
+            program.failed_calls.watch(partial(self._on_failed_call, program), self._worker.pending.is_handling)
         if message.signal_tracer is not None:
             self._attach_signal_tracer(program.number, message.signal_tracer)
         self._start_serving(program, message)
@@ -278,6 +281,12 @@ class WorkerLoop:
         if program.signal_tracer is not None:
             program.signal_tracer.close()
         program.signal_tracer = SignalTracerLink(self._worker, program, link)
+
+    def _on_failed_call(self, program: TrappedProgram, tid: int, name: str) -> None:
+        if program.signal_tracer is None:
+            self._supervisor.send(messages.CallInterrupted(program.number, tid, name))
+        else:  # a debugger has had this thread
+            program.signal_tracer.attach(tid)
 
     def _generator(self, options: ProgramOptions, message: messages.AttachProgram) -> Generator:
         if options.generator == PTRACE:

@@ -25,6 +25,7 @@ from appswitch.model.routing import granting
 from appswitch.trap import answers
 from appswitch.trap.engine_network import EngineNetwork
 from appswitch.trap.epolls import Epolls
+from appswitch.trap.failed_calls import FailedCalls
 from appswitch.trap.generators import Generator
 from appswitch.trap.interruptions import Interruptions
 from appswitch.trap.options import ProgramOptions
@@ -90,7 +91,10 @@ class SignalTracer(Protocol):
         """Let a ptrace() call continue when the tracer has detached from its target."""
 
     def on_native_connect(self, call: Call, cookie: int) -> None:
-        """Record that the kernel was told to execute connect() on a socket that is not TCP."""
+        """Record that the kernel was told to execute connect() on a Unix socket."""
+
+    def owes_interruption(self, cookie: int) -> bool:
+        """Return, once, whether the socket's connect() was restarted only so that it begins before it gives EINTR."""
 
     def close(self) -> None: ...
 
@@ -105,7 +109,7 @@ class TrappedProgram:
     # The C extension (native/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
                  "connection_ports", "epolls", "generator", "identity", "interruptions", "number", "options",
-                 "refused", "strays", "touched")  # fmt: skip
+                 "failed_calls", "refused", "strays", "touched")  # fmt: skip
 
     def __init__(
         self,
@@ -148,6 +152,7 @@ class TrappedProgram:
         #: The ports of localhost whose refusal was explained to its user (`calls.host_loopback`).
         self.explained_ports: set[int] = set()
         self.interruptions = Interruptions()
+        self.failed_calls = FailedCalls(self.interruptions)
         #: The cookies of sockets that interrupted calls have left behind, by process and number (`new_descriptors`).
         self.strays: dict[tuple[int, int], int] = {}
         #: The TCP socket of each thread's latest bind().

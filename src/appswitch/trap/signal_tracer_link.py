@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 import socket
 import time
-from contextlib import suppress
 from functools import partial
 
 from appswitch.channel import signal_tracer_protocol as protocol
@@ -16,6 +15,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.view import View, view
 from appswitch.peer import handoff
 from appswitch.peer.tcp import state_of
+from appswitch.trap import answers
 from appswitch.trap.options import KERNEL
 from appswitch.trap.program import TrappedProgram, as_int, cookie_of, remember
 from appswitch.trap.waiting_calls import WaitingCall
@@ -26,6 +26,7 @@ _DETACH_TIMEOUT = continue_timer.MAX_STOP + 2.0
 #: The maximum number of packets that are handled before other events.
 _MAX_BATCH = 64
 _TCP_SYN_SENT = 2
+_TCP_CLOSE = 7
 
 
 class SignalTracerLink:
@@ -41,6 +42,8 @@ class SignalTracerLink:
         self._serials = itertools.count(time.monotonic_ns())  # answers to the previous worker may still arrive
         #: The cookies of the program's own Unix sockets whose connect() has reached the kernel.
         self._native_connects: set[int] = set()
+        #: The cookies for `owes_interruption`.
+        self._owed: set[int] = set()
         if program.is_recovered:  # a worker cannot interrupt threads that have a tracer
             protocol.send(self._link, Packet(protocol.RECOVER))
 
@@ -58,9 +61,17 @@ class SignalTracerLink:
             self._on_detached(request)
 
     def on_native_connect(self, call: Call, cookie: int) -> None:
-        # The kernel reports success for an answer even if a signal has just made the thread discard it.
-        if not procfs.signal_masks(call.tid).deliverable and not procfs.is_stopped_by_tracer(call.tid):
-            remember(self._native_connects, cookie)
+        def record() -> None:
+            # The kernel reports success for an answer even if a signal has just made the thread discard it.
+            if not procfs.signal_masks(call.tid).deliverable and not procfs.is_stopped_by_tracer(call.tid):
+                remember(self._native_connects, cookie)
+
+        answers.queued.append(record)
+
+    def owes_interruption(self, cookie: int) -> bool:
+        is_owed = cookie in self._owed
+        self._owed.discard(cookie)
+        return is_owed
 
     def close(self) -> None:
         self._program.signal_tracer = None
@@ -81,8 +92,10 @@ class SignalTracerLink:
                     return
                 case Packet(protocol.WAS_WAITING, tid, number, call=system_call):
                     protocol.send(self._link, packet._replace(value=self._was_waiting(tid, system_call, number)))
-                case Packet(protocol.KEEP_DEADLINE, tid):
-                    self._worker.pending.keep_deadline(tid)
+                case Packet(protocol.RESTARTED, tid, is_ignored):
+                    self._program.failed_calls.on_restart(tid)
+                    if is_ignored:
+                        self._worker.pending.keep_deadline(tid)
                 case Packet(protocol.DETACH):
                     self._on_detached(packet)
 
@@ -94,17 +107,32 @@ class SignalTracerLink:
         """Return whether a stopped thread's blocking connect() or accept() was waiting for more than this worker."""
         if self._program.options.generator == KERNEL:  # it traps neither call
             return True
-        parked = self._worker.pending.by_thread.get(tid)
-        if parked is not None and (parked.call.nr, as_int(parked.call.a0)) == (system_call, number):
+        was_parked = False
+        if (parked := self._worker.pending.by_thread.get(tid)) is not None:
+            was_parked = (parked.call.nr, as_int(parked.call.a0)) == (system_call, number)
             parked.is_pending()  # this cancels it, so that it is not taken for a later call
-            return True
         if (copy := pidfd.copy_of(tid, number)) < 0:
             return True
-        with libc.closing_fd(copy), suppress(OSError):
-            return self._is_connecting(view(copy)) if system_call == NR.connect else not handoff.poll_now(copy)
-        return False
+        with libc.closing_fd(copy):
+            if system_call == NR.connect:
+                return self._was_connecting(view(copy), was_parked)
+            return was_parked or not handoff.poll_now(copy)
 
-    def _is_connecting(self, sock: View) -> bool:
-        """Return whether a connect() is under way. Raises OSError for any other socket that is not TCP."""
-        cookie = cookie_of(sock)
-        return cookie in self._native_connects or cookie in self._worker.connecting or state_of(sock) == _TCP_SYN_SENT
+    def _was_connecting(self, sock: View, was_parked: bool) -> bool:
+        worker = self._worker
+        try:
+            cookie = cookie_of(sock)
+        except OSError:  # another thread has replaced the socket
+            return False
+        under_way = (self._native_connects, worker.connecting, worker.background, worker.table_waiters.held)
+        if any(cookie in cookies for cookies in under_way):
+            return True
+        try:
+            state = state_of(sock)
+        except OSError:  # it is not TCP
+            return False
+        if state == _TCP_CLOSE and was_parked:
+            if self.owes_interruption(cookie):  # the restart has not begun it either
+                return True
+            remember(self._owed, cookie)  # it waits for a full accept queue, and after EINTR nothing would connect it
+        return state == _TCP_SYN_SENT

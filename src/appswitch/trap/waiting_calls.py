@@ -176,6 +176,10 @@ class PendingCalls:
     def begin(self, tid: int, program: int) -> None:
         self._slots[0] = program << 32 | tid
 
+    def is_handling(self, tid: int) -> bool:
+        """Return whether the call between `begin` and `end` is this thread's."""
+        return self._slots[0] & _TID == tid
+
     def end(self) -> None:
         self._slots[0] = 0
 

@@ -68,7 +68,7 @@ class SignalTracers:
         entry.interrupted_call = call
         self._start(entry, partial(_attach_running, tid))
         log.warning(
-            "a signal interrupted %s() in program %d (%s), which did not repeat it: its calls are restarted from now "
+            "a signal interrupted %s in program %d (%s), which did not repeat it: its calls are restarted from now "
             "on. Use --restart-calls always to lose none, or never to attach a debugger from outside",
             call, entry.number, entry.identity.label,
         )  # fmt: skip

@@ -52,6 +52,7 @@ _TCP_SYN_SENT, _TCP_CLOSE = 2, 7
 # Plain ints compare faster than the enums of `socket`.
 _INET, _INET6 = int(AF_INET), int(AF_INET6)
 _UNSPEC = bytes(2)
+_UNIX = AF_UNIX.to_bytes(2, "little")
 #: The sockets of nscd(8) and nss-resolve(8), where glibc would ask a host resolver that does not know our names.
 _HOST_RESOLVER_SOCKETS = (b"/var/run/nscd/socket", b"/run/systemd/resolve/io.systemd.Resolve")
 #: Those through which a lookup would leave despite an allow list. nss-mdns asks avahi-daemon(8).
@@ -114,6 +115,8 @@ def _connect_non_tcp(attempt: Attempt, raw: bytes | None) -> None:
     if is_hidden and attempt.sock.getsockopt(SOL_SOCKET, SO_DOMAIN) == AF_UNIX:
         raise Failure(errno.ENOENT)
     attempt.program.proceed(attempt.call)
+    if (tracer := attempt.program.signal_tracer) is not None and (raw or b"").startswith(_UNIX):
+        tracer.on_native_connect(attempt.call, attempt.cookie)
 
 
 def is_hidden_socket(path: bytes, is_confined: bool) -> bool:

@@ -35,8 +35,10 @@ def choose(
 ) -> None:
     """Answer a call on the socket with this cookie by one of two functions, now or in a moment."""
     repeated = program.interruptions.repeated
+    if program.interruptions.restarts.get(call.tid) == call.id:
+        if_restarted()
     # A tracer loses no answer. And an old frame must not mislead a program forever that waits for EISCONN.
-    if program.options.generator == PTRACE or repeated.get(call.tid) == (call.nr, cookie):
+    elif program.options.generator == PTRACE or repeated.get(call.tid) == (call.nr, cookie):
         otherwise()
     elif (was_restarted := restarted_call.was_restarted(call.tid)) is None:
         retry = partial(choose, cookie=cookie, if_restarted=if_restarted, otherwise=otherwise)

@@ -60,7 +60,7 @@ class InterruptedCalls:
     def on_signal(self, tid: int) -> None:
         """Examine a thread that has stopped for a signal. The caller resumes it. Raises ProcessLookupError."""
         call = Registers(tid)
-        if signal_frame.may_be_interrupted(call) and may_be_trapped(call.number, call.arguments[1]):
+        if may_be_trapped(call.number, call.arguments[1]) and signal_frame.may_be_interrupted(tid, call):
             ptrace.request(ptrace.INTERRUPT, tid)
             self._calls[tid] = call
 
@@ -70,11 +70,12 @@ class InterruptedCalls:
         with suppress(OSError):
             frame = SignalFrame(tid, call)
             if not frame.exists:
-                protocol.send(self._link, Packet(protocol.KEEP_DEADLINE, tid))
-            elif not frame.fails_call():
-                pass  # the handler has SA_RESTART
+                self._announce(tid, has_handler=False)
+            elif not frame.fails_call():  # the handler has SA_RESTART
+                self._announce(tid)
             elif interruption_of(tid, call) == -ERESTARTNOINTR:
                 frame.restart_call()
+                self._announce(tid)
             elif self._ask(tid, call, frame):
                 return
         self._resume(tid)
@@ -86,6 +87,7 @@ class InterruptedCalls:
         if not answer.value:
             with suppress(OSError):
                 question.frame.restart_call()
+                self._announce(answer.tid)
         self._end_question(answer.tid)
 
     def ask_again(self) -> None:
@@ -97,6 +99,10 @@ class InterruptedCalls:
         self._calls.pop(tid, None)
         if (question := self._questions.pop(tid, None)) is not None:
             self._timers.cancel(question.timer)
+
+    def _announce(self, tid: int, *, has_handler: bool = True) -> None:
+        """Tell the worker of a restart, because it may have carried out the call and not know that its answer is lost."""
+        protocol.send(self._link, Packet(protocol.RESTARTED, tid, not has_handler))
 
     def _ask(self, tid: int, call: Registers, frame: SignalFrame) -> bool:
         packet = Packet(protocol.WAS_WAITING, tid, as_int(call.arguments[0]), next(self._serials), call.number)

@@ -58,8 +58,15 @@ def wait(attempt: Attempt, row: Service, note: Note, retry: Callable[[], None]) 
                     waiting.park(attempt.program, attempt.call, ours)
                 on_failure.pop_all()
                 return
-    if nonblocking or not attempt.program.generator.valid(attempt.call):
-        tcp.connect(attempt, lambda fd, note: _deliver_later(worker, row, os.dup(fd), note, attempt.program), note)
+    tracer = attempt.program.signal_tracer
+    interrupt = tracer is not None and tracer.owes_interruption(attempt.cookie)
+    if nonblocking or interrupt or not attempt.program.generator.valid(attempt.call):
+        tcp.connect(
+            attempt,
+            lambda fd, note: _deliver_later(worker, row, os.dup(fd), note, attempt.program),
+            note,
+            interrupt=interrupt,
+        )
     else:
         parked = worker.pending.park(attempt.program, attempt.call)
         worker.pending.time_out(

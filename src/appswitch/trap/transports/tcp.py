@@ -8,6 +8,7 @@ connection's virtual addresses, and `deliver` passes the server's socket to the 
 
 from __future__ import annotations
 
+import errno
 from collections.abc import Callable
 
 from appswitch.peer.handoff import Note
@@ -20,8 +21,11 @@ from appswitch.trap.transports import acceptors, own_port
 from appswitch.trap.transports.attempt import Attempt
 
 
-def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:
-    """Connect the caller's socket inside its namespace, deliver the accepted socket, and answer with the result."""
+def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note, *, interrupt: bool = False) -> None:
+    """Connect the caller's socket inside its namespace, deliver the accepted socket, and answer with the result.
+
+    With `interrupt`, the answer is EINTR, and the next connect() gets the result.
+    """
     program, call = attempt.program, attempt.call
     if attempt.is_to_itself and (connection := own_port.connect(attempt, note)) is not None:
         note = Note(TCP, *name_of(attempt.sock), note.server, note.server_port)
@@ -32,11 +36,11 @@ def connect(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) 
         if attempt.binding:  # from now on the end reserves the port
             attempt.binding |= allow_rebinding(attempt.sock)
             program.connection_ports.add(attempt.bound_port)
-        attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=False)
+        attempt.register_end(attempt.cookie, TCP, note, {}, in_progress=interrupt)
         deliver(theirs.fileno(), note._replace(kind=TCP))
     attempt.worker.counters.add("tcp")
     attempt.record_connected("tcp")
-    program.fail(call, code)
+    program.fail(call, errno.EINTR if interrupt else code)
 
 
 def connect_by_pair(attempt: Attempt, deliver: Callable[[int, Note], None], note: Note) -> None:

@@ -1,0 +1,95 @@
+"""Drives src/signalled.py, so that a signal arrives at a chosen moment of a call."""
+
+import os
+import shutil
+import signal
+import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+
+from appswitch.linux import procfs
+from appswitch.linux.arch import NR
+from support.program import wait_until
+from support.switch import Switch
+
+SOURCES = Path(__file__).with_name("src")
+
+
+def workers_of(switch: Switch) -> list[int]:
+    return [process["pid"] for process in switch.ask("status")["processes"] if process["role"].startswith("worker")]
+
+
+@contextmanager
+def stopped(pid: int) -> Iterator[None]:
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        wait_until(lambda: "\nState:\tT" in procfs.read_text(f"/proc/{pid}/status"), lambda: "it does not stop")
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+class Signalled:
+    """A running src/signalled.py, under a switch with one worker."""
+
+    def __init__(self, switch: Switch, python: str, *options: str) -> None:
+        self._switch = switch
+        script = shutil.copy(SOURCES / "signalled.py", switch.work)
+        self.program = switch.run([python, "-IS", script], name="signalled", options=options, stdin=subprocess.PIPE)
+        self.pid = self.program.pid
+        self._lines = 0
+
+    def signal_before_the_answer(self, call: str) -> str:
+        """Return the result of a call that gets a signal before the worker has seen it."""
+        self.prepare(call)
+        with stopped(*workers_of(self._switch)):
+            self.begin()
+            self.await_blocked()
+            self.interrupt()
+        return self.result()
+
+    def signal_while_waiting(self, call: str) -> str:
+        """Return the result of a call that gets a signal when the worker has finished with it."""
+        self.prepare(call)
+        self.begin()
+        self.await_blocked()
+        self._switch.check(["true"], status=0)  # this start waits for the same worker
+        self.interrupt()
+        return self.result()
+
+    def ignored_signals_during(self, call: str) -> str:
+        """Return the result of a call that gets SIGCHLD for as long as it lasts."""
+        self.prepare(call)
+        self.begin()
+        wait_until(lambda: os.kill(self.pid, signal.SIGCHLD) or self._unread(), lambda: f"{call} does not end")
+        return self.result()
+
+    def prepare(self, call: str) -> None:
+        self._write(call)
+        assert self._read() == f"{call} ready"
+
+    def begin(self) -> None:
+        self._write("")
+
+    def await_blocked(self) -> None:
+        wait_until(lambda: procfs.system_call(self.pid) not in (-1, NR.read, NR.write), lambda: str(self.program))
+
+    def interrupt(self) -> None:
+        os.kill(self.pid, signal.SIGUSR1)
+        wait_until(lambda: not procfs.signal_masks(self.pid).deliverable, lambda: "the signal stays pending")
+
+    def result(self) -> str:
+        return self._read().partition(" = ")[2]
+
+    def _write(self, line: str) -> None:
+        self.program.stdin.write(f"{line}\n".encode())
+        self.program.stdin.flush()
+
+    def _unread(self) -> list[str]:
+        return self.program.output().splitlines()[self._lines :]
+
+    def _read(self) -> str:
+        line, *_ = wait_until(self._unread, lambda: str(self.program))
+        self._lines += 1
+        return line
