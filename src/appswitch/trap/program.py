@@ -108,8 +108,8 @@ class TrappedProgram:
 
     # The C extension (native/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
-                 "connection_ports", "epolls", "generator", "identity", "interruptions", "number", "options",
-                 "failed_calls", "refused", "strays", "touched")  # fmt: skip
+                 "connection_ports", "epolls", "failed_calls", "generator", "identity", "interruptions", "number",
+                 "options", "refused", "strays", "touched")  # fmt: skip
 
     def __init__(
         self,

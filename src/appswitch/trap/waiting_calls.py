@@ -151,7 +151,8 @@ class PendingCalls:
         if deadline < math.inf:
             deadline = min(deadline, self.inherited_deadlines.pop((waiting.call.tid, cookie), deadline))
             kept_cookie, kept = self._kept_deadlines.pop(waiting.call.tid, (0, math.inf))
-            if kept_cookie == cookie:
+            is_restart = waiting.program.interruptions.restarts.get(waiting.call.tid) == waiting.call.id
+            if is_restart and kept_cookie == cookie:
                 deadline = min(deadline, kept)
             self._deadlines[waiting] = cookie, deadline
             waiting.at_end(lambda: self._deadlines.pop(waiting))

@@ -39,6 +39,17 @@ def test_another_group_is_refused_and_the_switch_says_why(docker: Machine) -> No
     assert "web" in docker.sh("appswitch resolve web:80 --as client")
 
 
+def test_a_container_and_its_execs_get_signal_tracers(docker: Machine) -> None:
+    docker.sh(f"{RUN} -d --name traced -u 1000 --label appswitch.restart-calls=always {GROUP}=1 {BOX} sleep inf")
+    docker.sh("docker exec -d traced sleep inf")
+    docker.until("test $(docker top traced | grep -c 'sleep inf') = 2")
+    for pid in docker.sh("docker top traced -o pid").split()[1:]:
+        assert docker.sh(f"grep TracerPid /proc/{pid}/status").split()[1] != "0"
+    assert docker.sh("docker exec traced wget -qO- http://web/") == "hello"
+    docker.sh("docker exec traced sh -c 'exit 7'", 7)
+    docker.sh("docker rm -f traced")
+
+
 def test_ps_shows_the_containers_own_process(docker: Machine) -> None:
     pid = int(docker.sh("docker inspect -f {{.State.Pid}} web"))
     [row] = [row for row in json.loads(docker.sh("appswitch ps -o json")) if row["pid"] == pid]

@@ -40,6 +40,12 @@ class Signalled:
         self.pid = self.program.pid
         self._lines = 0
 
+    def call(self, call: str) -> str:
+        """Return the result of a call that gets no signal."""
+        self.prepare(call)
+        self.begin()
+        return self.result()
+
     def signal_before_the_answer(self, call: str) -> str:
         """Return the result of a call that gets a signal before the worker has seen it."""
         self.prepare(call)
@@ -76,7 +82,7 @@ class Signalled:
         wait_until(lambda: procfs.system_call(self.pid) not in (-1, NR.read, NR.write), lambda: str(self.program))
 
     def interrupt(self) -> None:
-        os.kill(self.pid, signal.SIGUSR1)
+        os.kill(self.pid, signal.SIGALRM)
         wait_until(lambda: not procfs.signal_masks(self.pid).deliverable, lambda: "the signal stays pending")
 
     def result(self) -> str:

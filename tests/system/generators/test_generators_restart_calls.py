@@ -1,4 +1,4 @@
-"""`run --restart-calls always`: signals fail only the calls that they would fail natively, and the tracer does no harm."""
+"""`run --restart-calls always`: signals fail only the calls that they fail natively, and the tracer does no harm."""
 
 import os
 import shutil
@@ -50,9 +50,7 @@ def test_calls_that_wait_stay_interruptible(shared: GeneratorSwitch, python: str
     traced = Signalled(shared, python, *ALWAYS, "--transport", transport)
     assert traced.signal_before_the_answer("accept") == "EINTR"
     assert {call: traced.signal_while_waiting(call) for call in WAITING} == dict.fromkeys(WAITING, "EINTR")
-    traced.prepare("send_on_last")  # the interrupted connect() continues in the background
-    traced.begin()
-    assert traced.result() in ("ok", "EAGAIN")
+    assert traced.call("send_on_last") in ("ok", "EAGAIN")  # the interrupted connect() continues in the background
 
 
 def test_ignored_signals_neither_fail_a_call_nor_keep_it_waiting(shared: GeneratorSwitch, python: str) -> None:
@@ -132,7 +130,7 @@ def test_a_killed_tracer_is_replaced_and_a_stopped_one_resumes(shared: Generator
         traced.prepare("accept")
         traced.begin()
         traced.await_blocked()
-        assert (tracer := tracer_of(traced.pid))
+        tracer = wait_until(lambda: tracer_of(traced.pid), shared.describe)
         os.kill(tracer, signal.SIGSTOP)
         traced.interrupt()
         if is_killed:

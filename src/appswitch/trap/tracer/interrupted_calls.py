@@ -101,7 +101,7 @@ class InterruptedCalls:
             self._timers.cancel(question.timer)
 
     def _announce(self, tid: int, *, has_handler: bool = True) -> None:
-        """Tell the worker of a restart, because it may have carried out the call and not know that its answer is lost."""
+        """Tell the worker of a restart, because it may not know that its answer was lost."""
         protocol.send(self._link, Packet(protocol.RESTARTED, tid, not has_handler))
 
     def _ask(self, tid: int, call: Registers, frame: SignalFrame) -> bool:
