@@ -122,8 +122,11 @@ bool handle_connect(struct call *call)
         return connect_outside(&attempt);
     if (!is_a(attempt.reach, SUPPORT(Reach)))
         return false;
-    if (!attempt.cluster_ip.port && IS(attempt.reach, is_redirected))
+    if (!attempt.cluster_ip.port && IS(attempt.reach, is_redirected)) {
+        if (IS(GET(call->program, options), wait_for)) /* the instance may still be starting */
+            return false;
         attempt.cluster_ip = attempt.note.server;
+    }
     attempt_order(&attempt);
     attempt.row = item(attempt.rows, 0);
     return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);

@@ -26,6 +26,15 @@ class WhoListens(NamedTuple):
     own_address: bytes = bytes(16)
 
 
+class WhoLacks(NamedTuple):
+    """Asks whether another host with this virtual IP lacks the row of a new TCP listener. There may be no answer."""
+
+    vip: bytes
+    port: int
+    instance: int
+    number: bytes
+
+
 class Bound(NamedTuple):
     """Reports a finished UDP bind(2). `cookie` is the SO_COOKIE."""
 
@@ -54,10 +63,11 @@ class RelayAnswer(NamedTuple):
     yes: bool
 
 
-Message = WhoListens | Bound | ContainerBound | RelayAnswer
+Message = WhoListens | WhoLacks | Bound | ContainerBound | RelayAnswer
 
 _FORMATS: dict[type[Message], tuple[bytes, struct.Struct]] = {
     WhoListens: (b"L", struct.Struct(f"!16sH{ID_SIZE}s16s")),
+    WhoLacks: (b"K", struct.Struct(f"!16sHQ{ID_SIZE}s")),
     Bound: (b"B", struct.Struct("!QQ")),
     ContainerBound: (b"O", struct.Struct(f"!QQ16sH?{ID_SIZE}s")),
     RelayAnswer: (b"A", struct.Struct(f"!{ID_SIZE}s?")),

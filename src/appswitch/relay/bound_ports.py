@@ -21,7 +21,7 @@ from functools import partial
 from appswitch.linux.event_loop import EventLoop
 from appswitch.linux.udp_diag import UdpSocket
 from appswitch.model import relay_messages
-from appswitch.model.relay_messages import Bound, ContainerBound, RelayAnswer, WhoListens
+from appswitch.model.relay_messages import Bound, ContainerBound, RelayAnswer, WhoLacks, WhoListens
 from appswitch.model.service import UDP, Service, instance_number
 from appswitch.relay.conntrack import EPHEMERAL_PORTS, FlowTable
 from appswitch.relay.packets import table_form
@@ -53,7 +53,7 @@ class BoundPorts:
         run_dir: str,
         relays: PeerRelays,
         flows: FlowTable,
-        on_query: Callable[[WhoListens, Callable[[RelayAnswer], None]], None],
+        on_query: Callable[[WhoListens | WhoLacks, Callable[[RelayAnswer], None]], None],
         on_ports: Callable[[RelayProgram, list[Socket], list[Socket]], None],
         on_bind: Callable[[RelayProgram, Socket], None],
         owner_for: Callable[[int], RelayProgram | None],
@@ -122,7 +122,7 @@ class BoundPorts:
             except OSError:
                 return
             match relay_messages.decode(datagram):
-                case WhoListens() as question:
+                case WhoListens() | WhoLacks() as question:
                     self._on_query(question, partial(self._answer, worker))
                 case Bound() as bound if (program := self._tracked_for(bound.program)) is not None:
                     self._note_bind(program, bound)

@@ -2,6 +2,8 @@
 
 Workers, the processes that handle connect(), send the questions. A query's destination is a virtual IP. If the client
 has that IP itself, the query's source is the address that it connects to, such as ::1. Otherwise the source is zero.
+
+A *row query* asks the reverse: whether a host still lacks one of this host's listeners.
 """
 
 from __future__ import annotations
@@ -12,18 +14,25 @@ from functools import partial
 
 from appswitch.header import datagram
 from appswitch.header.datagram import Datagram
+from appswitch.model import capabilities
 from appswitch.model.address import ANY, is_loopback
 from appswitch.model.identity import vip_behind
-from appswitch.model.relay_messages import RelayAnswer, WhoListens
+from appswitch.model.relay_messages import RelayAnswer, WhoLacks, WhoListens
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
 from appswitch.relay.host_queries import QUERY_NUMBER, HostAnswer, HostQueries, relays_for
 from appswitch.relay.peer_relays import RemotePeer
+from appswitch.table import compiled
 from appswitch.table.store import Table
 
 #: A query about TCP has a protocol byte after its number.
 TCP_QUERY_SIZE = QUERY_NUMBER.size + 1
+#: A row query has these bytes after its number, and names the listener's instance.
+_ROW_SUFFIX = bytes([TCP, 0])
+ROW_QUERY_SIZE = QUERY_NUMBER.size + len(_ROW_SUFFIX)
 _MAX_PENDING = 4096
+#: A name on more hosts than this is not waited for, because each listen() would ask them all several times.
+MAX_ROW_QUERY_HOSTS = 64
 
 
 @dataclass(eq=False)
@@ -32,8 +41,30 @@ class ListenerQueries:
     _table: Table
     _pending: int = 0
 
-    def ask(self, query: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:
+    def ask(self, query: WhoListens | WhoLacks, answer: Callable[[RelayAnswer], None]) -> None:
         """Forward a worker's query. `answer` sends the result; it is not called if a host cannot be asked."""
+        if isinstance(query, WhoLacks):
+            self._ask_for_row(query, answer)
+        else:
+            self._ask_for_listener(query, answer)
+
+    def _ask_for_row(self, query: WhoLacks, answer: Callable[[RelayAnswer], None]) -> None:
+        def on_result(result: HostAnswer) -> None:
+            self._pending -= 1
+            answer(RelayAnswer(query.number, result.peer is not None))
+
+        peers = [
+            RemotePeer(*relay, datagram.ASK, query.instance, ANY, 0, query.vip, query.port, (), host=host)
+            for host, relay in relays_for(self._table, query.vip)[0].items()
+            if capabilities.ROW_QUERIES in self._table.policy.capabilities(host)
+        ]
+        if 0 < len(peers) <= MAX_ROW_QUERY_HOSTS and self._hosts.can_ask and self._pending < _MAX_PENDING:
+            self._pending += 1
+            self._hosts.ask(peers, on_result, _ROW_SUFFIX)
+        else:
+            answer(RelayAnswer(query.number, False))
+
+    def _ask_for_listener(self, query: WhoListens, answer: Callable[[RelayAnswer], None]) -> None:
         relays, is_complete = relays_for(self._table, vip_behind(query.destination))
         if not relays and is_complete:
             answer(RelayAnswer(query.number, False))
@@ -76,3 +107,11 @@ def find_listener(table: Table, query: Datagram) -> Service | None:
         private = [box for box in table.sandboxes.under(vip) if box.private]
         rows = [row for row in rows if not any(table.sandboxes.owns(box, row) for box in private)]
     return max(rows, key=lambda row: row.since, default=None)
+
+
+def lacks_row(table: Table, query: Datagram) -> bool:
+    """Return whether the listener of a row query is not yet in the table, or in the kernel generator's maps."""
+    rows, _ = table.lookup(query.destination, query.port, TCP)
+    if not any(row.remote and row.instance == query.instance for row in rows):
+        return True
+    return compiled.is_behind(table.directory, table.generation(query.destination))

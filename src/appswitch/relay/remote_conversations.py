@@ -34,7 +34,7 @@ from appswitch.relay.affinity import Affinity
 from appswitch.relay.conntrack import EPHEMERAL_PORTS, FlowParties, FlowTable, Hop, Owner, free_port
 from appswitch.relay.host_queries import QUERY_NUMBER, relays_for
 from appswitch.relay.journal import header_fields
-from appswitch.relay.listener_queries import TCP_QUERY_SIZE, find_listener
+from appswitch.relay.listener_queries import ROW_QUERY_SIZE, TCP_QUERY_SIZE, find_listener, lacks_row
 from appswitch.relay.loopback import Loopback
 from appswitch.relay.packets import FourTuple, Packet, Reason, packed
 from appswitch.relay.peer_relays import PeerRelays, RemotePeer
@@ -355,6 +355,10 @@ class RemoteConversations:
             listener = find_listener(self._table, received)
             asker.instance = listener.instance if listener else 0
             self.relays.send(asker, received.payload + bytes([datagram.DATA if listener else datagram.NOBODY]))
+            return
+        if len(received.payload) == ROW_QUERY_SIZE:
+            is_lacking = lacks_row(self._table, received)
+            self.relays.send(asker, received.payload + bytes([datagram.DATA if is_lacking else datagram.NOBODY]))
             return
         if len(received.payload) != QUERY_NUMBER.size:
             return

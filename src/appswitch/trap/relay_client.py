@@ -12,7 +12,8 @@ from contextlib import ExitStack, suppress
 
 from appswitch.model import relay_messages
 from appswitch.model.address import ANY
-from appswitch.model.relay_messages import ID_SIZE, Bound, ContainerBound, Message, RelayAnswer, WhoListens
+from appswitch.model.relay_messages import ID_SIZE, Bound, ContainerBound, Message, RelayAnswer, WhoLacks, WhoListens
+from appswitch.model.service import Service
 from appswitch.trap.events import Events
 
 _MAX_UNANSWERED = 1024
@@ -31,6 +32,10 @@ class RelayClient:
     def ask(self, destination: bytes, port: int, on_answer: AnswerCallback, own_address: bytes = ANY) -> None:
         """Ask whether any host has a listener at this address (`WhoListens`). `on_answer` may never be called."""
         self._send(WhoListens(destination, port, self._expect(on_answer), own_address))
+
+    def ask_who_lacks(self, row: Service, on_answer: AnswerCallback) -> None:
+        """Ask whether a host of the listener's virtual IP lacks its row. `on_answer` may never be called."""
+        self._send(WhoLacks(row.vip, row.port, row.instance, self._expect(on_answer)))
 
     def udp_bound(self, program: int, cookie: int) -> None:
         """Ask the relay to rescan the program's UDP sockets."""

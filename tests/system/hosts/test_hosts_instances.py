@@ -84,10 +84,14 @@ def test_dns_lists_the_instances(pair, actor_on):
     address = client("gethostbyname('first')")
     named.close()
     await_value(client, f"outcome('{address}', 80)", "EHOSTUNREACH")
-    waiting = actor_on(two, options=["--wait-for=first:81"])
-    waiting.begin("hear('first', 81)")
-    instance(actor_on, one, "listed", "first", "restarted")("greet(listen(81), 'awaited')")
-    assert waiting.end() == "awaited"
+    restarted = actor_on(one, "listed", options=["--hostname=first"])
+    await_value(client, answers(address), ["second"])
+    waiting = actor_on(one, options=["--wait-for=first"])
+    waiting("None")
+    waiting.begin("hear('first', 80)")
+    assert waiting.still_busy(0.3)
+    restarted("greet(listen(80), 'restarted')")
+    assert waiting.end() == "restarted"
     assert client(answers(address)) == ["restarted"]
 
 

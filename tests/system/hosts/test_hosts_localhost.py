@@ -1,5 +1,7 @@
 """An application's TCP ports are the same on all of its hosts: at localhost, at its name, and at the hosts' names."""
 
+import os
+import signal
 import socket
 from contextlib import closing
 
@@ -56,6 +58,27 @@ def test_a_port_is_reached_as_soon_as_it_listens(pair, actor_on, bound, target):
     assert connect_before_the_row(pair[1], server, f"greet(listen(81, '{bound}'), 'new')", client, connect) == "new"
 
 
+def test_a_port_is_reached_as_soon_as_it_listens_again(pair, actor_on):
+    server, client = spread(actor_on, pair, "again")
+    client("greet(listen(79), 'client')")
+    server("old = listen(81)")
+    pair[0].wait_service("again", 79)
+    pair[1].wait_service("again", 81)
+    asked = pair[0].counters()["udp_asked"]
+    router = pair[1].role("router")
+    os.kill(router, signal.SIGSTOP)  # so the client's host keeps the old listener's row
+    try:
+        server.begin("old.close(); old = listen(81, reuse=SO_REUSEADDR)")
+        wait_until(lambda: pair[0].counters()["udp_asked"] > asked + 1, pair[0].describe)
+    finally:
+        os.kill(router, signal.SIGCONT)
+    server.end()
+    for _ in range(50):
+        server("old.close(); old = listen(81, reuse=SO_REUSEADDR)")
+        client("s = call('127.0.0.1', 81)")
+        server("take(old)[0].close()")
+
+
 def test_a_new_port_comes_before_a_host_port(pair, actor_on):
     server, client = spread(actor_on, pair, "ports", options=["--host-port=81", "--host-port=82"])
     host = pair[1]
@@ -110,7 +133,12 @@ def test_a_hosts_address_leads_to_the_application_unless_a_native_server_has_the
         await_value(each, at_host, "ECONNREFUSED")
 
 
-def test_the_kernel_generator_reaches_a_new_ephemeral_port(pair, kernel_on):
+def test_the_kernel_generator_reaches_new_ports(pair, kernel_on):
     server, client = spread(kernel_on, pair, "hooked")
+    client("greet(listen(79), 'client')")
+    pair[0].wait_service("hooked", 79)
+    for port in range(81, 91):
+        server(f"greet(listen({port}), 'fixed')")
+        assert client(f"outcome('127.0.0.1', {port})") == "fixed"
     listen = "greet(listen(40000), 'new')"
     assert connect_before_the_row(pair[1], server, listen, client, "outcome('127.0.0.1', 40000)") == "new"

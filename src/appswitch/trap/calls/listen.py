@@ -24,7 +24,14 @@ from appswitch.linux.view import release, view
 from appswitch.model.service import Service
 from appswitch.peer import handoff
 from appswitch.peer.tcp import RESET_AT_CLOSE
-from appswitch.trap import listener_options, shared_listeners, sigpipe, socket_holders, visible_listeners
+from appswitch.trap import (
+    listen_barrier,
+    listener_options,
+    shared_listeners,
+    sigpipe,
+    socket_holders,
+    visible_listeners,
+)
 from appswitch.trap.calls.bind import bind_ephemeral, reusing_address
 from appswitch.trap.namespaces import is_of_host
 from appswitch.trap.options import TCP
@@ -183,7 +190,7 @@ def _reply_when_listening(worker: Worker, program: TrappedProgram, call: Call, l
     # Test suites bind port 0 and count their descriptors. Nothing looks for the process of such a port.
     if program.engine is not None and (program.identity.vip, port) not in worker.pending_binds.recent_ports:
         visible_listeners.show(program, call, listener.native, port)
-    worker.compiled_maps.reply_when_current(program, call)
+    listen_barrier.reply_when_reachable(worker, program, call, listener.row)
 
 
 def _other_holder(program: TrappedProgram, call: Call, held: Borrowed, inode: int) -> Descriptor | None:

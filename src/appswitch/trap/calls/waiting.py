@@ -41,7 +41,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     worker, program, call = attempt.worker, attempt.program, attempt.call
     worker.table_waiters.forget(attempt.cookie)
     decision = worker.decide(program, destination, port)
-    if found_service(decision) or not _is_awaited(attempt, destination, port):
+    if _is_up(worker, program, destination, port) or not _is_awaited(attempt, destination, port):
         return False
     key = call.tid, destination, port
     deadline = worker.table_waiters.deadline_for_thread(key, time.monotonic(), program.options.wait_timeout)
@@ -54,10 +54,8 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
 
     def check() -> bool:
         """Resume the call if the service exists now. Returns whether it is still waiting."""
-        if waiting.is_pending():
-            decision = worker.decide(program, wait_target(worker, program, destination, port), port)
-            if found_service(decision):
-                waiting.resume(resume)
+        if waiting.is_pending() and _is_up(worker, program, wait_target(worker, program, destination, port), port):
+            waiting.resume(resume)
         return not waiting.done
 
     def resume() -> None:
@@ -74,6 +72,16 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
     worker.table_waiters.hold(cookie, raw)
     worker.table_waiters.add(check)
     return True
+
+
+def _is_up(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bool:
+    """Return whether the service exists. An instance that serves nothing yet is starting, whoever else has the port."""
+    if not found_service(worker.decide(program, destination, port)):
+        return False
+    instance = redirects.to_instance(worker.table, destination)
+    return instance is None or any(
+        (row.host, row.program) in instance.programs for row in worker.table.under(instance.vip)
+    )
 
 
 def _is_awaited(attempt: Attempt, destination: bytes, port: int) -> bool:

@@ -24,9 +24,9 @@ from appswitch.linux.arch import NUMBERS
 from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.model.address import ANY, ANY4, is_any
-from appswitch.model.service import KERNEL_LISTENER, TCP
+from appswitch.model.service import KERNEL_LISTENER, TCP, Service
 from appswitch.peer import tcp
-from appswitch.trap import new_descriptors, own_addresses
+from appswitch.trap import listen_barrier, new_descriptors, own_addresses
 from appswitch.trap.calls import HANDLERS, listen, restarts
 from appswitch.trap.calls.bind import bind_ephemeral, claiming_port, raw_bind
 from appswitch.trap.calls.nested import call_libc, read_address
@@ -237,10 +237,12 @@ class KernelCalls:
             self._bind_twin(program, twin, twin_address(program, twin, address, port))
             with worker.port_claims.claiming(program, call, sock, binding_for(twin, name_of(twin), is_listening=True)):
                 listen.listen_natively(twin, 1)
-                self._open(program, sock, hooks, twin, backlog)
-        worker.compiled_maps.reply_when_current(program, call)
+                row = self._open(program, sock, hooks, twin, backlog)
+        listen_barrier.reply_when_reachable(worker, program, call, row)
 
-    def _open(self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int) -> None:
+    def _open(
+        self, program: TrappedProgram, sock: Borrowed, hooks: Hooks, twin: _socket.socket, backlog: int
+    ) -> Service:
         """Listen at a real port, and publish a Unix listener at which the worker accepts clients without hooks."""
         worker, identity, instance = self._worker, program.identity, self._worker.listeners.new_instance(program)
         address, port = name_of(twin)
@@ -274,6 +276,7 @@ class KernelCalls:
             listen.publish(worker, listener)
             worker.listeners.changed(listener.row)
             on_failure.pop_all()
+        return listener.row
 
 
 def _is_tcp(sock: Borrowed) -> bool:
