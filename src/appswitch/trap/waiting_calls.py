@@ -63,6 +63,8 @@ class WaitingCall:
         self._stop_timer()
         if deadline < math.inf:
             handler = partial(self._send, on_timeout) if isinstance(on_timeout, int) else on_timeout
+            if isinstance(on_timeout, int):
+                deadline = self._pending.expiry_of(self, deadline)
             self._timer = self._pending.events.call_at(deadline, partial(self.resume, handler))
 
     def watch(self, fd: int, ready: Callable[[], object], events: int = select.EPOLLIN) -> None:
@@ -143,26 +145,32 @@ class PendingCalls:
         #: The deadlines of the previous worker's parked calls, by thread and SO_COOKIE.
         self.inherited_deadlines: dict[tuple[int, int], float] = {}
         self._deadlines: dict[WaitingCall, tuple[int, float]] = {}
-        #: The same for calls that an ignored signal has interrupted in a traced program, by thread.
-        self._kept_deadlines: dict[int, tuple[int, float]] = {}
+        #: When each parked call fails, and the same by thread for those that `keep_deadline` has passed on.
+        self._expiries: dict[WaitingCall, float] = {}
+        self._kept_expiries: dict[int, float] = {}
 
     def time_out(self, waiting: WaitingCall, cookie: int, deadline: float, code: int) -> None:
         """Fail a call on this socket at its deadline. One that the previous worker parked keeps its first deadline."""
         if deadline < math.inf:
             deadline = min(deadline, self.inherited_deadlines.pop((waiting.call.tid, cookie), deadline))
-            kept_cookie, kept = self._kept_deadlines.pop(waiting.call.tid, (0, math.inf))
-            is_restart = waiting.program.interruptions.restarts.get(waiting.call.tid) == waiting.call.id
-            if is_restart and kept_cookie == cookie:
-                deadline = min(deadline, kept)
             self._deadlines[waiting] = cookie, deadline
             waiting.at_end(lambda: self._deadlines.pop(waiting))
             waiting.until(deadline, code)
 
     def keep_deadline(self, tid: int) -> None:
-        """Pass the deadline of a thread's interrupted call on to its repetition."""
+        """Pass a call's deadline on to its restart, because a traced thread was woken by a signal that it ignores."""
         waiting = self.by_thread.get(tid)
-        if waiting is not None and (entry := self._deadlines.get(waiting)) is not None and not waiting.is_pending():
-            self._kept_deadlines[tid] = entry
+        if waiting is not None and (expiry := self._expiries.get(waiting)) is not None and not waiting.is_pending():
+            self._kept_expiries[tid] = expiry
+
+    def expiry_of(self, waiting: WaitingCall, deadline: float) -> float:
+        """Record and return when a call fails: at `deadline`, or at the kept one of the call that it restarts."""
+        kept = self._kept_expiries.pop(waiting.call.tid, None)
+        if kept is not None and waiting.program.interruptions.restarts.get(waiting.call.tid) == waiting.call.id:
+            deadline = min(deadline, kept)
+        self._expiries[waiting] = deadline
+        waiting.at_end(lambda: self._expiries.pop(waiting, None))
+        return deadline
 
     def deadlines(self) -> list[tuple[int, int, float]]:
         """Return the thread, the socket's SO_COOKIE and the deadline of each call that `time_out` is to fail."""
