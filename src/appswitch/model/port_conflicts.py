@@ -7,13 +7,13 @@ from typing import NamedTuple
 from appswitch.model.address import ANY, is_any, is_v4
 
 
-class PortOwner(NamedTuple):
+class Claimant(NamedTuple):
     """Whether a program has exclusive ports, and its part of an application, or ""."""
 
     is_exclusive: bool
     part: str
 
-    def excludes(self, other: PortOwner) -> bool:
+    def excludes(self, other: Claimant) -> bool:
         """Return whether the two programs' sockets can conflict. Instances of one part always share."""
         return (self.is_exclusive or other.is_exclusive) and not (self.part and self.part == other.part)
 

@@ -23,7 +23,7 @@ from appswitch.linux.seccomp import Call
 from appswitch.linux.sockopt import SO_PROTOCOL
 from appswitch.linux.view import View
 from appswitch.model import app_tags
-from appswitch.model.port_conflicts import PortBinding, PortOwner, conflicts
+from appswitch.model.port_conflicts import Claimant, PortBinding, conflicts
 from appswitch.trap import socket_holders
 from appswitch.trap.program import Failure, TrappedProgram, as_int
 from appswitch.trap.socket_holders import Descriptor
@@ -144,9 +144,9 @@ class PortClaims:
                 os.rmdir(_directory(program))
 
 
-def _owner(program: TrappedProgram) -> PortOwner:
+def _claimant(program: TrappedProgram) -> Claimant:
     identity = program.identity
-    return PortOwner(program.options.exclusive_ports, app_tags.part_of(identity.name, identity.tags) or "")
+    return Claimant(program.options.exclusive_ports, app_tags.part_of(identity.name, identity.tags) or "")
 
 
 def _directory(program: TrappedProgram) -> str:
@@ -154,8 +154,8 @@ def _directory(program: TrappedProgram) -> str:
 
 
 def _path(program: TrappedProgram) -> str:
-    owner = _owner(program)
-    return f"{_directory(program)}/{program.number}.{_EXCLUSIVE if owner.is_exclusive else _SHARED}.{owner.part}"
+    claimant = _claimant(program)
+    return f"{_directory(program)}/{program.number}.{_EXCLUSIVE if claimant.is_exclusive else _SHARED}.{claimant.part}"
 
 
 @contextmanager
@@ -177,15 +177,15 @@ def _locked(directory: str) -> Iterator[None]:
 
 def _rivals(program: TrappedProgram, port: int) -> Iterator[_Claim]:
     """Yield the claims to a port that can exclude the program. The kernel judges those of its own namespace."""
-    owner = _owner(program)
+    claimant = _claimant(program)
     try:
         names = os.listdir(_directory(program))
     except FileNotFoundError:
         return
     for name in names:
-        if name != _UNFINISHED and (owner.is_exclusive or _EXCLUSIVE in name):
+        if name != _UNFINISHED and (claimant.is_exclusive or _EXCLUSIVE in name):
             number, kind, part = name.split(".")
-            if int(number) not in program.members and owner.excludes(PortOwner(kind == _EXCLUSIVE, part)):
+            if int(number) not in program.members and claimant.excludes(Claimant(kind == _EXCLUSIVE, part)):
                 yield from _read(f"{_directory(program)}/{name}", port)
 
 
