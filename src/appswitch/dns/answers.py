@@ -29,6 +29,8 @@ from appswitch.model.instance_address import LIST_LABEL, listed_name
 
 _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
 TTL = 5  # seconds; names move, so neither positive nor negative answers may be cached for long
+#: Local answers cross no network, so they may be as large as a UDP datagram, if the client accepts that.
+_MAX_UDP_SIZE = 65507
 BADVERS = 16  # RFC 6891, 9: an extended response code, whose upper bits go in the OPT record
 
 Labels = tuple[bytes, ...]
@@ -367,7 +369,7 @@ def _build(query: dns.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
         apex = dns.pointer(dns.HEADER.size + sum(1 + len(label) for label in before_zone))
     question = dns.name(query.labels) + query.qtype.to_bytes(2, "big") + query.qclass.to_bytes(2, "big")
     owner = dns.pointer(dns.HEADER.size)
-    limit = dns.MAX_SIZE if over_tcp else query.size
+    limit = dns.MAX_SIZE if over_tcp else replace(query, max_size=_MAX_UDP_SIZE).size
     records = answer.records[: limit // 16 + 1]  # a record takes at least 16 bytes
     answers = [dns.record(owner, kind, TTL, _record_data(kind, value, apex)) for kind, value in records]
     authority = [] if answers or zone is None else [dns.record(apex, dns.SOA, TTL, _record_data(dns.SOA, None, apex))]
@@ -378,16 +380,16 @@ def _build(query: dns.Query, answer: _LocalAnswer, over_tcp: bool) -> bytes:
     ]
     opt = [] if query.edns is None else [dns.opt(query.edns.dnssec_ok, answer.rcode)]
 
-    def message(flags: int, *sections: Sequence[bytes]) -> bytes:
+    def message(*sections: Sequence[bytes]) -> bytes:
         header = dns.HEADER.pack(query.id, flags, 1, *map(len, sections))
         return b"".join([header, question, *chain(*sections)])
 
     # Additional records may be omitted without setting TC (RFC 2181, 9).
     for extra in ([*additional, *opt], opt):
-        response = message(flags, answers, authority, extra)
+        response = message(answers, authority, extra)
         if len(response) <= limit:
             return response
-    return message(flags | dns.TC, [], [], opt)
+    return dns.truncated(response, limit)
 
 
 def _encode_name(text: str) -> bytes:

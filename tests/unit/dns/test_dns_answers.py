@@ -367,6 +367,13 @@ def test_unknown_edns_version() -> None:
     assert not answer.rr
 
 
+def test_an_answer_is_as_large_as_the_client_accepts() -> None:
+    many = Names({"many": [f"100.64.2.{n}" for n in range(200)]})
+    decision = decide(edns("many", 8192), many, over_tcp=False)
+    assert isinstance(decision, Reply)
+    assert len(dnslib.DNSRecord.parse(decision.message).rr) == 200
+
+
 def test_large_answers() -> None:
     many = Names({"many": [f"100.64.2.{n}" for n in range(1, 61)]})
 
@@ -379,7 +386,7 @@ def test_large_answers() -> None:
 
     length, truncated, records = size(query("many"), False)
     assert length <= 512
-    assert (truncated, records) == (1, 0)
+    assert (truncated, records) == (1, 30)
     assert size(query("many"), True)[1:] == (0, 60)
     assert size(edns("many", 4096), False)[1:] == (0, 60)
     assert size(edns("many", 100), False)[0] <= 512
