@@ -117,7 +117,7 @@ class RouteMaps:
         return affected
 
     def decide(self, client: HookedProgram, destination: bytes, port: int) -> Decision:
-        caller = Caller(client.identity, client.egress)
+        caller = Caller(client.identity, client.egress, program=client.number)
         decision, _ = self._decisions.connect(caller, destination, port, is_live=self._is_live)
         if isinstance(decision, Translate):  # the hooks cannot take a detour over a container engine's network
             decision = decision.untranslated

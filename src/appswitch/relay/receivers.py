@@ -119,7 +119,7 @@ class Receivers:
         if to.redirect is not None:
             rows = to.redirect.select(rows)
         own_rows = [row for row in rows if not row.remote and row.program == program.id]
-        return own_rows or rows, known
+        return own_rows or redirects.select_for_loopback(self._table, program.id, to.visible, rows), known
 
     def has_named_receiver(self, program: RelayProgram, sent: FourTuple) -> bool:
         """Return whether the destination is a redirect, and a program that it stands for has the port."""

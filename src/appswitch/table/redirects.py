@@ -2,11 +2,12 @@
 
 from __future__ import annotations
 
-from appswitch.model.address import is_v4
+from appswitch.model.address import is_loopback, is_v4
 from appswitch.model.containers.container import Container
 from appswitch.model.identity import Identity, vip_behind
 from appswitch.model.routing.redirect import Redirect, ToHost, ToInstance, destination_for
 from appswitch.model.routing.resolve import vip_and_destination
+from appswitch.model.service import Service
 from appswitch.table import instances
 from appswitch.table.store import Table
 
@@ -29,6 +30,21 @@ def to_instance(table: Table, address: bytes) -> ToInstance | None:
     if is_v4(address) and not is_v4(vip):
         return None
     return ToInstance(vip, destination_for(vip, address), frozenset((each.host, each.program) for each in found))
+
+
+def select_for_loopback(table: Table, program: int, destination: bytes, rows: list[Service]) -> list[Service]:
+    """Return the instances that a program of this host chooses from, among those of its own virtual IP at one port.
+
+    If it has a hostname, loopback leads where that does. Otherwise it might register with another instance's helper,
+    such as Erlang's epmd, while its peers ask the one at its hostname.
+    """
+    if len(rows) < 2 or not is_loopback(destination):
+        return rows
+    own = table.instances.get(str(program))
+    if own is None or not own.hostname:
+        return rows
+    programs = frozenset((each.host, each.program) for each in instances.at(table, own.hostname_address))
+    return ToInstance(own.vip, destination, programs).select(rows)
 
 
 def _to_host(table: Table, client: Identity, address: bytes, port: int, protocol: int) -> ToHost | None:

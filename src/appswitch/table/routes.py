@@ -83,9 +83,11 @@ class Routes:
             return redirected, Dependencies(depends_on)
 
         listeners, is_in_use = table.lookup(vip, port, client=client)
+        listeners = list(filter(is_live, listeners))
         if vip == client.vip:  # containers can share a virtual IP, but not see each other's loopback
             listeners = table.sandboxes.visible(client, caller.container, listeners, visible_address)
-        destination = self.lookup(caller, address, port, TCP, list(filter(is_live, listeners)), known=is_in_use)
+            listeners = redirects.select_for_loopback(table, caller.program, visible_address, listeners)
+        destination = self.lookup(caller, address, port, TCP, listeners, known=is_in_use)
         if destination.is_vip or destination.reserved_for:
             return self._to_virtual_ip(caller, destination, access), Dependencies(depends_on)
 

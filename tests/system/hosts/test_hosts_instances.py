@@ -44,6 +44,13 @@ def test_a_hostname_leads_to_its_instance(pair, actor_on, kernel_on, kind):
             await_value(each, answers(hostname, 82), ["only here"])
         assert each(answers(hostnames[1], 83)) == ["ECONNREFUSED"]
 
+    # As an Erlang node does with its epmd, each instance finds its own server at localhost.
+    sidecar = start(pair[0], kind, options=[f"--hostname={hostnames[1]}"], ip=ip)
+    for loopback in ("127.0.0.1", "::1"):
+        assert [each(answers(loopback)) for each in servers] == [[hostname] for hostname in hostnames]
+        assert sidecar(answers(loopback)) == [hostnames[1]]
+        assert sidecar(answers(loopback, 82)) == ["only here"]
+
     # The server sees the same addresses as by the name, and the client sees what it has asked for.
     seen = set()
     for target in (kind, *hostnames, hostnames[1]):

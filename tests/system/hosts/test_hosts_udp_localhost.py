@@ -256,6 +256,19 @@ def test_a_hostname_leads_to_its_instance_as_soon_as_that_has_the_port(cluster: 
         wait_until(lambda: len(cluster[0].services("web")) == 1, lambda: "its row to go")
 
 
+@PLACEMENTS
+def test_localhost_leads_where_the_hostname_does(cluster: Hosts, udp_on: Start, far: int) -> None:
+    name = f"agent{far}"
+    other = udp_on(cluster[0], name)
+    server, sidecar = (udp_on(cluster[index], name, options=[f"--hostname={name}-1"]) for index in (far, 0))
+    for each in (other, server):
+        each("s = udp(514)")
+    cluster[0].wait_service(name, 514, count=2)
+    for _ in range(6):
+        sidecar("c = udp()")
+        exchange(sidecar, server, "127.0.0.1")
+
+
 def test_a_hosts_address_leads_to_the_application_at_its_ports(cluster: Hosts, udp_on: Start) -> None:
     here, there = cluster
     server = udp_on(there, "announced")
