@@ -10,7 +10,6 @@ import errno
 import time
 from collections.abc import Callable
 from functools import partial
-from socket import AF_INET6
 
 from appswitch.linux import restarted_call, sockaddr
 from appswitch.linux.seccomp import Call
@@ -66,9 +65,7 @@ def repeats_bind(raw: bytes, family: int, name: tuple[bytes, int]) -> bool:
     address, port = name
     if not port:
         return False
-    size = sockaddr.IN6_MINIMUM if family == AF_INET6 else sockaddr.IN_SIZE
-    is_valid = len(raw) >= size and int.from_bytes(raw[:2], "little") == family
-    return is_valid and sockaddr.decode(raw) in (name, (address, 0))
+    return sockaddr.is_of_family(raw, family) and sockaddr.decode(raw) in (name, (address, 0))
 
 
 def answer_repeated_bind(worker: Worker, program: TrappedProgram, call: Call, cookie: int) -> None:
