@@ -168,7 +168,7 @@ from appswitch.cli.main import main
 from appswitch.linux.bpf.classic import ALLOW, NOTIFY, FilterAssembler
 from appswitch.launch import filter
 
-def build():
+def build(**_):
     asm = FilterAssembler()
     asm.load_nr()
     asm.jump_equal({NUMBERS["kcmp"]}, yes="trap")
