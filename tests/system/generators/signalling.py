@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,6 +15,9 @@ from support.program import wait_until
 from support.switch import Switch
 
 SOURCES = Path(__file__).with_name("src")
+_MAX_SIGNALS = 1000
+#: Seconds between ignored signals, which is well below the timeouts of the calls.
+_SIGNAL_INTERVAL = 0.02
 
 
 def workers_of(switch: Switch) -> list[int]:
@@ -68,7 +72,13 @@ class Signalled:
         """Return the result of a call that gets SIGCHLD for as long as it lasts."""
         self.prepare(call)
         self.begin()
-        wait_until(lambda: os.kill(self.pid, signal.SIGCHLD) or self._unread(), lambda: f"{call} does not end")
+        for _ in range(_MAX_SIGNALS):
+            if self._unread():
+                break
+            os.kill(self.pid, signal.SIGCHLD)
+            time.sleep(_SIGNAL_INTERVAL)
+        else:
+            raise AssertionError(f"{call} does not time out")
         return self.result()
 
     def prepare(self, call: str) -> None:
