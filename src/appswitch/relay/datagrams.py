@@ -45,7 +45,7 @@ from appswitch.relay.egress_conversations import EgressConversations, OutsidePee
 from appswitch.relay.egress_gateways import DatagramGateways
 from appswitch.relay.engine_ports import EnginePeer, EnginePorts
 from appswitch.relay.fast_path import FastPath
-from appswitch.relay.host_queries import HostAnswer, HostQueries
+from appswitch.relay.host_queries import HostAnswer, RelayQueries
 from appswitch.relay.journal import first_datagram
 from appswitch.relay.kept_sockets import KeptSockets
 from appswitch.relay.listener_queries import ListenerQueries
@@ -125,7 +125,7 @@ class UdpRouter:
         self._route_cache = RouteCache(table, routes)
         self.neighbours = Neighbours(table, routes, outcomes)
         last_query = time.monotonic_ns()  # above the previous process's, whose answers may still arrive
-        self._host_queries = HostQueries(loop, relays, table, stats, last_query)
+        self._host_queries = RelayQueries(loop, relays, table, stats, last_query)
         self._listener_queries = ListenerQueries(self._host_queries, table)
         self._receiver_queries = ReceiverQueries(self._host_queries, table, self._on_query_result)
         self.has_backlog = self._receiver_queries.has_backlog

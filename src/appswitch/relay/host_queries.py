@@ -60,7 +60,7 @@ def relays_for(table: Table, vip: bytes) -> tuple[dict[str, PeerEndpoint], bool]
     return relays, len(relays) == len(hosts)
 
 
-class HostQueries:
+class RelayQueries:
     """The queries in flight. Their numbers start above `last_number`."""
 
     def __init__(self, timers: Timers, relays: PeerRelays, table: Table, stats: Stats, last_number: int = 0) -> None:

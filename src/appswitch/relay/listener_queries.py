@@ -20,7 +20,7 @@ from appswitch.model.identity import vip_behind
 from appswitch.model.relay_messages import RelayAnswer, WhoLacks, WhoListens
 from appswitch.model.service import TCP, Service
 from appswitch.model.states import OPEN
-from appswitch.relay.host_queries import QUERY_NUMBER, HostAnswer, HostQueries, relays_for
+from appswitch.relay.host_queries import QUERY_NUMBER, HostAnswer, RelayQueries, relays_for
 from appswitch.relay.peer_relays import RemotePeer
 from appswitch.table import compiled
 from appswitch.table.store import Table
@@ -37,7 +37,7 @@ MAX_ROW_QUERY_HOSTS = 64
 
 @dataclass(eq=False)
 class ListenerQueries:
-    _hosts: HostQueries
+    _hosts: RelayQueries
     _table: Table
     _pending: int = 0
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from functools import partial
 
 from appswitch.header import datagram
-from appswitch.relay.host_queries import HostAnswer, HostQueries, relays_for
+from appswitch.relay.host_queries import HostAnswer, RelayQueries, relays_for
 from appswitch.relay.packets import Packet
 from appswitch.relay.peer_relays import RemotePeer
 from appswitch.relay.program import RelayProgram
@@ -63,7 +63,7 @@ class _Backlog:
 class ReceiverQueries:
     """Sends the queries about UDP. `_on_result` gets each with its result, even if its program has exited since."""
 
-    _hosts: HostQueries
+    _hosts: RelayQueries
     _table: Table
     _on_result: Callable[[ReceiverQuery, HostAnswer], None]
     _backlogs: dict[RelayProgram, _Backlog] = field(default_factory=dict)

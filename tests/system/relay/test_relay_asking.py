@@ -25,7 +25,7 @@ from appswitch.relay.host_queries import (
     RETRY_INTERVAL,
     SILENT_TIMEOUT,
     HostAnswer,
-    HostQueries,
+    RelayQueries,
 )
 from appswitch.relay.packets import Packet, Reason
 from appswitch.relay.program import RelayProgram
@@ -48,7 +48,7 @@ class Cluster:
         self.policy = SimpleNamespace(access=Access)
         self.clock = ManualClock(Timers)
         self.places = dict(PLACES)
-        self.queries = HostQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
+        self.queries = RelayQueries(self.clock.timers, self, self, self)  # type: ignore[arg-type]
         self.asking = ReceiverQueries(self.queries, self, self.on_result)  # type: ignore[arg-type]
 
     def send(self, away: Any, payload: bytes) -> bool:
