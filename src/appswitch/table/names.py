@@ -16,6 +16,7 @@ from appswitch.model.containers import detours, engine_tags
 from appswitch.model.containers.container import DEFAULT_BRIDGES, Container
 from appswitch.model.containers.sandbox import Sandbox
 from appswitch.model.identity import Identity, Tags, vip_behind
+from appswitch.model.instance_address import in_family_of
 from appswitch.model.policy.groups import check
 from appswitch.model.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
@@ -95,9 +96,19 @@ def reserved(table: Table, name: str, client: Identity, container: Container | N
             if any(claim.name == full_name for claim in claims) or any(box.host == reservation.host for box in boxes):
                 if (vip := vip_for(table, name, client, container)) is not None:  # its host has only just returned
                     return reservation._replace(address=vip)
+            elif (address := _unused_hostname_address(table, reservation)) is not None:
+                return reservation._replace(address=address)
             else:
                 return reservation._replace(address=NOWHERE) if claims else reservation
     return None
+
+
+def _unused_hostname_address(table: Table, reservation: Reservation) -> bytes | None:
+    """Return a reserved hostname's own address. A client such as nginx still uses the answer after its return."""
+    address = table.reservations.hostname_address(reservation)
+    if address is None or table.claims(address) or table.instance_addresses.at(address, limit=1):
+        return None
+    return in_family_of(reservation.address, address)
 
 
 def _full_names(name: str, client: Identity, container: Container | None) -> list[str]:

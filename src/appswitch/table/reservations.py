@@ -22,6 +22,8 @@ _ADDRESS, _NAME = b"a", b"n"
 #: The instance addresses that belong to a reservation: by that address, and by the reservation.
 _INSTANCE = b"i"
 _INSTANCES_OF = b"o"
+#: The address of a reserved hostname, by the reservation.
+_HOSTNAME = b"h"
 _BATCH_SIZE = 64
 
 
@@ -41,8 +43,17 @@ class ReservationTable:
             if (value := txn.get(_ADDRESS + instance.vip + suffix, db=self._database)) is not None:
                 txn.put(_INSTANCE + address + suffix, value, db=self._database)
                 txn.put(_INSTANCES_OF + suffix + address, address, db=self._database)
+                if address == instance.hostname_address:
+                    txn.put(_HOSTNAME + suffix, address, db=self._database)
+
+    def hostname_address(self, reservation: Reservation) -> bytes | None:
+        """Return the instance address of a reserved name, if that was the hostname of an instance that is gone."""
+        with self._storage.begin() as txn:
+            address = txn.get(_HOSTNAME + _digest(repr(reservation)), db=self._database)
+            return None if address is None else bytes(address)
 
     def _release_addresses(self, suffix: bytes, txn: Any) -> None:
+        txn.delete(_HOSTNAME + suffix, db=self._database)
         for key, address in list(with_prefix(txn, self._database, _INSTANCES_OF + suffix)):
             txn.delete(key, db=self._database)
             txn.delete(_INSTANCE + address + suffix, db=self._database)

@@ -9,10 +9,10 @@ from appswitch.model.address import LOOPBACK4, pack
 from appswitch.model.host_addresses import MAX_ADDRESSES, HostAddresses
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
-from appswitch.model.reservation import Reservation
+from appswitch.model.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import assign, derived_vip
-from appswitch.table import instances, redirects
+from appswitch.table import instances, names, redirects
 from appswitch.table.record_index import HOST_ADDRESSES, INSTANCE
 from support.policies import enforce, owner
 from unit.cluster.mirrors import VIP, hosts, row
@@ -91,6 +91,22 @@ def test_addresses_stay_reserved_as_long_as_their_names(filled):
     assert [b.table.reservations.at(each) for each in (OWN, NAMED)] == reservations
     b.table.reservations.write({reservations[1]: None})
     assert [b.table.reservations.at(each) for each in (OWN, NAMED)] == [reservations[0], None]
+
+
+def test_an_absent_hostname_resolves_to_its_address_unless_that_is_taken(filled):
+    _, b = filled
+    client = Identity("client", OTHER, (), 0)
+    b.table.reservations.write({Reservation("a", name, VIP): False for name in ("web", "web-1")})
+    b.mirror.gone("a")
+    b.write()
+    assert [names.reserved(b.table, name, client, None).address for name in ("web", "web-1")] == [VIP, NAMED]
+    b.table.set_claims(VIP, [Claim("web", VIP, 0)])
+    assert names.reserved(b.table, "web-1", client, None).address == NAMED
+    b.table.set_claims(NAMED, [Claim("rival", NAMED, 0)])
+    assert names.reserved(b.table, "web-1", client, None).address == NOWHERE
+    b.table.set_claims(NAMED, [])
+    b.table.records.put(INSTANCE, "9", InstanceAddresses("", 9, "web", VIP, 0, NAMED).value())
+    assert names.reserved(b.table, "web-1", client, None).address == NOWHERE
 
 
 def test_instances_and_names_leave_each_other_room():
