@@ -100,6 +100,8 @@ class _WithReservedNames:
     def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
         if listed := self.known.instances(name, service):
             return listed
+        if service is not None and not self.serves(name, *service):
+            return {}
         # After an empty answer, a resolver would go on to the host's search domains.
         reserved = _reserved_addresses(self.table, self.asker, name)
         return {name: reserved[0]} if reserved else {}

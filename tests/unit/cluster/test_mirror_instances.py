@@ -12,6 +12,7 @@ from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.reservation import NOWHERE, Reservation
 from appswitch.model.service import TCP
 from appswitch.model.virtual_ip import assign, derived_vip
+from appswitch.relay.dns_queries import _WithReservedNames
 from appswitch.table import instances, names, redirects
 from appswitch.table.record_index import HOST_ADDRESSES, INSTANCE
 from support.policies import enforce, owner
@@ -107,6 +108,16 @@ def test_an_absent_hostname_resolves_to_its_address_unless_that_is_taken(filled)
     b.table.set_claims(NAMED, [])
     b.table.records.put(INSTANCE, "9", InstanceAddresses("", 9, "web", VIP, 0, NAMED).value())
     assert names.reserved(b.table, "web-1", client, None).address == NOWHERE
+
+
+def test_a_reservation_adds_no_srv_record_to_a_live_name(filled):
+    _, b = filled
+    b.table.reservations.write({Reservation("a", "web", VIP): False})
+    directory = _WithReservedNames(names.TableDirectory(b.table), b.table, None)
+    assert directory.instances("web", (TCP, 9)) == {}
+    b.mirror.gone("a")
+    b.write()
+    assert list(directory.instances("web", (TCP, 9))) == ["web"]
 
 
 def test_instances_and_names_leave_each_other_room():
