@@ -12,7 +12,7 @@ MAX_ADDRESSES = 32
 MAX_PORTS = 16_000
 
 
-class HostAddresses(NamedTuple):
+class RealAddresses(NamedTuple):
     """`host` is the member's name, or "" for this host."""
 
     host: str
@@ -30,7 +30,7 @@ class HostAddresses(NamedTuple):
         return [self.addresses[:MAX_ADDRESSES], self.tcp_ports, self.udp_ports]
 
     @classmethod
-    def from_record(cls, host: str, value: object) -> HostAddresses | None:
+    def from_record(cls, host: str, value: object) -> RealAddresses | None:
         """Parse the result of `value`. Return None if it is malformed."""
         match value:
             case [list(addresses), list(tcp_ports), list(udp_ports), *_] if len(addresses) <= MAX_ADDRESSES:

@@ -12,7 +12,7 @@ from appswitch.table.storage import TableStorage, with_prefix
 
 T = TypeVar("T")
 
-#: The kinds of the records that have an `InstanceAddresses` and a `HostAddresses`.
+#: The kinds of the records that have an `InstanceAddresses` and a `RealAddresses`.
 INSTANCE = "instance"
 HOST_ADDRESSES = "host-addresses"
 

@@ -21,7 +21,7 @@ import lmdb
 
 from appswitch.linux.storage import reserve
 from appswitch.model import app_tags, event
-from appswitch.model.host_addresses import HostAddresses
+from appswitch.model.host_addresses import RealAddresses
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.service import TCP, PeerEndpoint, Service
@@ -130,7 +130,7 @@ class Table:
         )
         self.instances.on_removed = self.reservations.keep_addresses
         self.host_addresses = RecordIndex(
-            storage, self.records, HOST_ADDRESSES, b"h", HostAddresses.from_record, lambda each: each.addresses
+            storage, self.records, HOST_ADDRESSES, b"h", RealAddresses.from_record, lambda each: each.addresses
         )
 
     @cached_property

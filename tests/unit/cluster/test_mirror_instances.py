@@ -6,7 +6,7 @@ import pytest
 
 from appswitch.model import instance_address
 from appswitch.model.address import LOOPBACK4, pack
-from appswitch.model.host_addresses import MAX_ADDRESSES, HostAddresses
+from appswitch.model.host_addresses import MAX_ADDRESSES, RealAddresses
 from appswitch.model.identity import Claim, Identity
 from appswitch.model.instance_address import InstanceAddresses
 from appswitch.model.reservation import NOWHERE, Reservation
@@ -136,10 +136,10 @@ def test_instances_and_names_leave_each_other_room():
 def test_an_address_that_two_hosts_have_is_not_redirected(filled):
     a, b = filled
     client = Identity("web", VIP, (), 0)
-    a.table.records.put(HOST_ADDRESSES, "", HostAddresses("", [REAL], [], []).value())
+    a.table.records.put(HOST_ADDRESSES, "", RealAddresses("", [REAL], [], []).value())
     b.hear(a.mirror.publish_all())
     assert redirects.find(b.table, client, None, REAL, 80, TCP).host == "a"
-    b.table.records.put(HOST_ADDRESSES, "", HostAddresses("", [REAL], [], []).value())
+    b.table.records.put(HOST_ADDRESSES, "", RealAddresses("", [REAL], [], []).value())
     assert redirects.find(b.table, client, None, REAL, 80, TCP) is None
 
 
@@ -161,4 +161,4 @@ def test_a_malformed_instance_is_ignored(change):
 
 @pytest.mark.parametrize("addresses", [[LOOPBACK4], [b"x"], ["10.0.0.1"], [REAL] * (MAX_ADDRESSES + 1), None])
 def test_malformed_host_addresses_are_ignored(addresses):
-    assert HostAddresses.from_record("a", [addresses, [], []]) is None
+    assert RealAddresses.from_record("a", [addresses, [], []]) is None

@@ -12,7 +12,7 @@ from contextlib import suppress
 
 from appswitch.linux import addresses, sock_diag
 from appswitch.model.address import is_loopback, pack
-from appswitch.model.host_addresses import HostAddresses
+from appswitch.model.host_addresses import RealAddresses
 from appswitch.model.routing.egress import is_local
 from appswitch.model.service import TCP, UDP, Service
 from appswitch.table.record_index import HOST_ADDRESSES
@@ -35,7 +35,7 @@ async def keep_published(table: Table, cluster_address: Callable[[], str]) -> No
         await asyncio.sleep(max(_POLL_INTERVAL, (time.thread_time() - started) / _MAX_CPU_SHARE))
 
 
-def _describe(services: Sequence[Service], cluster_address: str) -> HostAddresses:
+def _describe(services: Sequence[Service], cluster_address: str) -> RealAddresses:
     texts = [cluster_address, *(each.address for each in addresses.assigned())]
     packed = dict.fromkeys(pack(text.partition("%")[0]) for text in texts if text)
     # Ports that come and go are left out, because every change is sent to all hosts: the switch's own listeners for
@@ -43,7 +43,7 @@ def _describe(services: Sequence[Service], cluster_address: str) -> HostAddresse
     tcp_ports = _server_ports(TCP) - {row.real[1] for row in services if row.proto == TCP}
     served = {row.port for row in services if row.proto == UDP}
     udp_ports = {port for port in _server_ports(UDP) if port < _FIRST_EPHEMERAL_PORT or port in served}
-    return HostAddresses("", [each for each in packed if not is_local(each)], sorted(tcp_ports), sorted(udp_ports))
+    return RealAddresses("", [each for each in packed if not is_local(each)], sorted(tcp_ports), sorted(udp_ports))
 
 
 def _server_ports(protocol: int) -> set[int]:
