@@ -179,7 +179,6 @@ def test_every_option_of_run_and_the_order_of_variables(load, tmp_path):
     assert {"--tag=tier=1", "--balance=hash", "--weight=3", "--health-timeout=1.5", "--egress=deny"} < {*api.options}
     assert {"--name=copy", "--hostname=box.copy", "--expose=127.0.0.1:8080:80", "--wait-for=db:1"} < {*api.options}
     assert (api.ports, api.links["cache"], api.links["shop"]) == ([80], "cache.copy", "copy")
-    assert cache.links["box"] == "box.copy"
     assert (cache.label, "--ip=10.1.2.3" in cache.options) == ("cache.copy/cache", True)
 
 

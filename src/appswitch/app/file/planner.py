@@ -149,18 +149,13 @@ class Planner:
                 raise FileError(path, ip_line or line, f"{other} already has the address {ip}: choose another")
 
     def _links(self, scope: _Scope) -> dict[str, str]:
-        """Return the aliases that a file's parts can use, each mapped to its virtual host or hostname."""
+        """Return the aliases that a file's parts can use, each mapped to its virtual host."""
         links = self._copy_hosts | scope.links | {scope.source.name: scope.host}
         links |= {host.removesuffix(f".{scope.host}"): host for host in _hosts(scope)}
         for entry in scope.entries.values():
             if entry.kind != ONCE:
-                links[entry.name] = scope.host_of(entry)
-                links |= {name: self._hostname(scope, name) for name in entry.options.get("hostname", ())}
+                links |= dict.fromkeys([entry.name, *entry.options.get("hostname", ())], scope.host_of(entry))
         return _valid_links(links)
-
-    def _hostname(self, scope: _Scope, declared: str) -> str:
-        """Return a part's hostname in this copy. Each worktree and each included file needs its own."""
-        return declared if scope.host == self._root.source.name else f"{declared}.{scope.host}"
 
     def _build_part(self, scope: _Scope, entry: AppEntry, needs: list[str], links: dict[str, str]) -> Part:
         source, document, host = scope.source, scope.source.document, scope.host_of(entry)
@@ -179,8 +174,8 @@ class Planner:
         if entry.kind != EXTERNAL:
             ip = options.get("ip", [None])[0]
             self._check_host(host, ip, document.path, entry.line_of("name"), entry.lines.get("ip"))
-        if "hostname" in options:
-            options["hostname"] = [self._hostname(scope, options["hostname"][0])]
+        if "hostname" in options and scope.host != self._root.source.name:  # each worktree needs its own
+            options["hostname"] = [f"{options['hostname'][0]}.{scope.host}"]
         explicit_aliases = {link.partition("=")[0].lower() for link in options.get("link", ())}
         links = {alias: name for alias, name in links.items() if alias not in explicit_aliases}
         tags = [f"{app_tags.PART}={host}/{entry.name}", f"{app_tags.FILE}={self._digest}"]
