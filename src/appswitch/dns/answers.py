@@ -25,6 +25,7 @@ from typing import Any, Protocol
 
 from appswitch.dns import message as dns
 from appswitch.dns import ports
+from appswitch.model import links
 from appswitch.model.instance_address import LIST_LABEL, listed_name
 
 _PROTOCOLS = {b"_tcp": 6, b"_udp": 17}
@@ -83,7 +84,7 @@ class WithAliases:
     links: Mapping[str, str]
 
     def addresses(self, name: str) -> list[str] | None:
-        return self.known.addresses(self.links.get(name, name))
+        return self.known.addresses(self._target(name))
 
     def names(self, address: str) -> list[str]:
         return self.known.names(address)
@@ -92,7 +93,13 @@ class WithAliases:
         return self.known.serves(self.links.get(name, name), protocol, port)
 
     def instances(self, name: str, service: tuple[int, int] | None) -> dict[str, str]:
-        return self.known.instances(self.links.get(name, name), service)
+        return self.known.instances(self._target(name), service)
+
+    def _target(self, name: str) -> str:
+        if (linked := self.links.get(name)) is None:
+            return name
+        addresses = self.known.addresses(linked)
+        return links.target(name, linked, self.known.names(addresses[0])) if addresses else linked
 
 
 @dataclass(frozen=True, slots=True)

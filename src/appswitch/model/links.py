@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Container, Sequence
 
 from appswitch.model.identity import Refusal, check_name
 
@@ -29,3 +29,14 @@ def parse(texts: Sequence[str]) -> dict[str, str]:
         if links.setdefault(alias, name) != name:
             raise Refusal(f"--link leads {alias} to both {links[alias]} and {name}: give each alias once")
     return links
+
+
+def target(alias: str, name: str, other_names: Container[str]) -> str:
+    """Return what an alias of `name` resolves as, given all names and hostnames of that virtual IP.
+
+    An application links a part's hostname `box` to the part's name, so that it resolves before the part has started.
+    Once it runs, the alias means that hostname, which is `box.fix.shop` in a copy named `fix.shop`.
+    """
+    labels = name.split(".")
+    candidates = (".".join([alias, *labels[start:]]) for start in range(len(labels) + 1))
+    return next((candidate for candidate in candidates if candidate in other_names), name)

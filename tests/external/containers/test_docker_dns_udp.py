@@ -2,10 +2,13 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from ipaddress import IPv4Network
 from pathlib import Path
 
 import pytest
 
+from appswitch.model.address import unpack
+from appswitch.model.virtual_ip import derived_vip
 from external.containers import dockerd
 from external.containers.dockerd import PLAIN, RUN
 from external.containers.images import BOX
@@ -103,7 +106,8 @@ def test_the_table_answers_what_the_engine_does_not_know_or_cannot_balance(docke
     docker.sh("appswitch run --name tool --hostname=silent -- ./probe mirror 7 &>/dev/null &")
     tool = docker.wait_service("tool")[0]["vip"]
     said = probe(docker, "client", "look_up tool", "dig silent 127.0.0.11 tcp", "look_up api", "look_up db.appswitch")
-    assert said == [tool, tool, vip(docker, "api.shop"), vip(docker, "db.shop")]
+    silent = unpack(derived_vip("silent", IPv4Network(docker.ask("status")["range"])))
+    assert said == [tool, silent, vip(docker, "api.shop"), vip(docker, "db.shop")]
 
 
 def test_a_containers_name_does_not_hide_that_of_a_slow_outside_server(docker: Machine) -> None:

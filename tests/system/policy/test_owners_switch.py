@@ -83,7 +83,7 @@ def test_only_the_owner_claims_and_a_program_that_came_first_gives_way(switch, u
     assert "line 1 of policy 1" in switch.check(["true"], name="db2", user=root, status=125).stderr
 
     switch.cli("policy", "rollback")
-    assert client("gethostbyname('mail')") == client("gethostbyname('web')")
+    assert client("gethostbyname('mail')") == web("gethostbyname(gethostname())")
     assert outcome(client, "10.9.0.1") == ALLOWED
     assert "denied" not in {row["state"] for row in switch.services("db1")}
     warned = apply(switch, owner("name = 'x'", "host = 'nowhere'") + owner("name = 'y'", "user = 'rooot'")).stderr

@@ -27,6 +27,7 @@ OWN_PORT = 7000
 #: The client has this many more descriptors at every size, because the switch simply scans a process with fewer.
 SPARE_DESCRIPTORS = 256
 SIOCGIFINDEX = 0x8933
+PTRACE_ATTACH = 16
 
 OPERATIONS = {}
 #: Those that must read their program's own descriptors to find a socket's duplicates. The small client runs them.
@@ -72,6 +73,14 @@ plain("getpeername", "connection", socket.socket.getpeername)
 plain("getsockopt_error", "connection", lambda sock: sock.getsockopt(SOL_SOCKET, socket.SO_ERROR))
 plain("accept4_empty", "listener", socket.socket.accept)
 plain("ioctl", "unconnected", lambda sock: fcntl.ioctl(sock, SIOCGIFINDEX, struct.pack("16s24x", b"lo")))
+
+
+@operation
+def ptrace(own):
+    """A process cannot attach to itself, but the request is trapped."""
+    yield
+    assert libc.ptrace(PTRACE_ATTACH, os.getpid(), None, None) < 0
+    yield
 
 
 @operation

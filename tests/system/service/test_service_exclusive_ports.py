@@ -55,6 +55,12 @@ def test_one_exclusive_side_suffices_and_others_share(start):
         assert plain(f"hold({exclusive('held[-1].getsockname()[1]')}, {kind!r})") == TAKEN
 
 
+def test_a_socket_takes_the_lock_after_probing_the_port(start):
+    first, second = start(EXCLUSIVE), start(EXCLUSIVE)
+    first("import socket as net; probe = net.socket(); probe.connect_ex(('127.0.0.1', 80)); probe.bind(('', 80))")
+    assert second("hold(80, 'bound')") == TAKEN
+
+
 def test_exactly_one_wins_each_race(start):
     rivals = [start(EXCLUSIVE) for _ in range(3)]
     for rival in rivals:

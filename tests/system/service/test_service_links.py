@@ -27,3 +27,12 @@ def test_an_alias_is_one_programs_own(shared: Switch, actor: Start) -> None:
     client.begin("hear('db', 80)")
     actor("db.fix.shop")("greet(listen(80), 'awaited')")
     assert client.end() == "awaited"
+
+
+def test_an_alias_for_a_hostname_follows_its_program(shared: Switch, actor: Start) -> None:
+    client = actor("fix.store", options=["--link=box=fix.store"])
+    client("greet(listen(80), 'other part')")
+    assert client("hear('box', 80)") == "other part"
+    actor("fix.store", options=["--hostname=box.fix.store"])("greet(listen(80), 'box')")
+    assert client("[hear('box', 80) for _ in range(4)]") == ["box"] * 4
+    assert shared.cli("resolve", "box:80", "--as", "fix.store", "-o", "json")["name"] == "box.fix.store"

@@ -15,6 +15,7 @@ from random import Random
 from appswitch.control.errors import SwitchError
 from appswitch.control.requests import ResolveTarget
 from appswitch.linux.procfs import dispositions
+from appswitch.model import links
 from appswitch.model.address import LOOPBACK4, LOOPBACK6, pack, show, unpack
 from appswitch.model.flow import ALL_DRAINING, NO_LISTENER, NO_OWNER
 from appswitch.model.identity import Identity, Refusal, check_name, check_tags, link_local, vip_behind
@@ -151,7 +152,9 @@ def _parse_target(
     if host.lower().rstrip(".") == "localhost":
         return "localhost", LOOPBACK4, port, None
     name = check_name(host)
-    name = entry.options.linked(name) if entry else name
+    if entry is not None and (linked := entry.options.link.get(name)) is not None:
+        vip = table.vip_of(linked)
+        name = links.target(name, linked, table.names_of(vip) or ()) if vip else linked
     candidates = matches(table, name, client, entry.container if entry else None)
     name = candidates[0].name if len(candidates) == 1 else short_names.full_name(table, name)
     if (vip := table.vip_of(name)) is not None:

@@ -68,8 +68,10 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
         given = program.read(call, call.a1, length)
         raw = own_addresses.for_bind(worker.table, program.identity.vip, given)
         cookie = cookie_of(sock)
+        # The socket's name alone proves no bind(): after a refused connect(), it still shows the port that it had.
+        is_second = program.last_bound.get(call.tid) == cookie or _was_bound_earlier(worker, program, sock, cookie)
         remember_for_thread(program.last_bound, call, cookie)
-        if restarts.repeats_bind(raw, family, name_of(sock)):
+        if is_second and restarts.repeats_bind(raw, family, name_of(sock)):
             restarts.answer_repeated_bind(worker, program, call, cookie)
             return
         if port := int.from_bytes(raw[2:4], "big"):
@@ -96,8 +98,8 @@ def bind(worker: Worker, program: TrappedProgram, call: Call) -> None:
 
 
 def _requested_binding(sock: Borrowed, raw: bytes) -> PortBinding | None:
-    """Return what a bind() asks for, or None if that is any port or if the kernel has another error for it."""
-    if any(raw[2:4]) and sockaddr.is_of_family(raw, sock.getsockopt(SOL_SOCKET, SO_DOMAIN)) and not _is_bound(sock):
+    """Return what a bind() asks for, or None if that is any port or an address of another family."""
+    if any(raw[2:4]) and sockaddr.is_of_family(raw, sock.getsockopt(SOL_SOCKET, SO_DOMAIN)):
         return binding_for(sock, sockaddr.decode(raw))
     return None
 
