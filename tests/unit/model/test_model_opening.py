@@ -113,6 +113,9 @@ class Names:
     def addresses(self, name):
         return {"pay": ["10.0.0.1"], "pay.shop": ["10.0.0.2"], "db": ["10.0.0.3"]}.get(name)
 
+    def names(self, address):
+        return []
+
     def serves(self, name, protocol, port):
         return name == "pay.shop"
 
