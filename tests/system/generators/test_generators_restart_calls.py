@@ -17,6 +17,8 @@ from system.generators.signalling import Signalled, workers_of
 from system.generators.under import KERNEL, SECCOMP, Actors, Generator, GeneratorSwitch, tracer_of
 
 ALWAYS = ("--restart-calls", "always")
+#: Makes Yama admit the descendants of a process as debuggers.
+PR_SET_PTRACER = 0x59616D61
 #: The calls that do not wait natively, with their results.
 IMMEDIATE = {
     **dict.fromkeys(("bind", "listen", "getsockname", "setsockopt", "ioctl", "epoll_create"), "ok"),
@@ -106,6 +108,19 @@ def test_the_program_can_start_debuggers(shared: GeneratorSwitch, c_program: Cal
         assert "detected memory leaks" in shared.check([*prefix, leaky], options=ALWAYS).stderr
         assert "exited with 0" in shared.check([*prefix, need("strace"), "-f", "true"], options=ALWAYS).stderr
     assert "exited normally" in shared.check([need("gdb"), "-batch", "-ex", "run", "true"], options=ALWAYS).stdout
+
+
+def test_the_tracer_returns_when_a_debugger_has_exited(shared: GeneratorSwitch, actor: Actors) -> None:
+    program = actor(options=ALWAYS)
+    tracer = tracer_of(program.pid)
+    program("import ctypes, subprocess")
+    program(f"ctypes.CDLL(None).prctl({PR_SET_PTRACER}, {program.pid}, 0, 0, 0)")
+    debugger = program(f"subprocess.Popen([{str(need('strace'))!r}, '-o/dev/null', '-p{program.pid}']).pid")
+    wait_until(lambda: tracer_of(program.pid) == debugger, shared.describe)
+    child = program("(child := subprocess.Popen(['cat'], stdin=subprocess.PIPE)).pid")
+    assert tracer_of(child) == 0
+    os.kill(debugger, signal.SIGKILL)
+    wait_until(lambda: tracer_of(program.pid) == tracer_of(child) == tracer, shared.describe)
 
 
 def test_a_start_under_a_debugger_is_refused(shared: GeneratorSwitch) -> None:

@@ -4,8 +4,8 @@ It makes no decisions. It reports the program's trapped calls to a worker, and a
 has its loop, and `stops` reads the threads' stops. `held_call` controls one stopped thread, and `injection` installs a
 descriptor in that thread. `restarts` hides the signals that the program ignores from the calls in `blocking_calls`.
 
-A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`) serves `--restart-calls` under the other generators.
-It shares `stops` and `restarts`, and so the effects of ignored signals below.
+A *signal tracer* (`signal_tracer`, `tracees`, `interrupted_calls`, `debuggers`) serves `--restart-calls` under the
+other generators. It shares `stops` and `restarts`, and so the effects of ignored signals below.
 
 Only the supervisor starts a tracer, because a tracer tells a worker which thread's memory to write. It attaches with
 the rights of the program's user, so the kernel refuses any other user's process. It outlives upgrades. If it is slow

@@ -1,7 +1,8 @@
 """The signal tracer's loop (`run --restart-calls`). It sees a program's signals, while seccomp still traps its calls.
 
 It never blocks or withholds a signal that has an effect, so the program can do without it at any time. It detaches from
-each thread that a debugger inside the program asks for, and exits when the switch closes the link.
+each thread that a debugger inside the program asks for, and attaches again when the debuggers have exited. It exits
+when the switch closes the link.
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from appswitch.channel import signal_tracer_protocol as protocol
 from appswitch.channel.signal_tracer_protocol import Packet
 from appswitch.linux import continue_timer, procfs, ptrace, registers, signalfd
 from appswitch.linux.timers import Timers
+from appswitch.trap.tracer.debuggers import Debuggers
 from appswitch.trap.tracer.interrupted_calls import InterruptedCalls, may_be_trapped
 from appswitch.trap.tracer.restarts import Restarts
 from appswitch.trap.tracer.stops import Stops
@@ -39,6 +41,7 @@ class SignalTracer:
         self._stops = Stops(self._on_gone, keep_signals=True)
         self._restarts = Restarts(self._timers)
         self._interrupted = InterruptedCalls(link, self._timers, self._resume)
+        self._debuggers = Debuggers(self._timers, tracees.attach_program)
         #: The worker's requests to detach, each with the threads that are still attached.
         self._detaching: dict[Packet, set[int]] = {}
         self._children = signalfd.block_all(signal.SIGCHLD)
@@ -147,6 +150,7 @@ class SignalTracer:
                 with suppress(OSError):  # it has exited, or has a debugger
                     self._tracees.attach_process(tid)
             case Packet(protocol.DETACH, debugger, target):
+                self._debuggers.add(debugger, is_traceme=not target)
                 threads = self._tracees.known_as(target, debugger) if target else {debugger}
                 self._detaching[packet] = {tid for tid in threads if _interrupt(tid)}
             case Packet(protocol.RECOVER):

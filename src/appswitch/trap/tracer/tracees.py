@@ -18,7 +18,7 @@ from appswitch.linux.program_processes import status_numbers
 # Without EXITKILL, the kernel resumes all threads when the tracer dies.
 _OPTIONS = ptrace.O_TRACESYSGOOD | ptrace.O_TRACEFORK | ptrace.O_TRACEVFORK | ptrace.O_TRACECLONE | ptrace.O_TRACEEXEC
 _SECCOMP_MODE_FILTER = 2
-#: How often the threads of a process are listed, because those that are not traced yet may start others.
+#: How often threads and processes are listed, because those that are not traced yet may start others.
 _MAX_ROUNDS = 8
 
 
@@ -68,9 +68,13 @@ class Tracees:
 
     def attach_program(self) -> None:
         """Attach to all of the program's processes that have no debugger."""
-        for tid in self._scope.processes():
-            with suppress(OSError):
-                self.attach_process(tid)
+        for _ in range(_MAX_ROUNDS):
+            count = len(self.threads)
+            for tid in self._scope.processes():
+                with suppress(OSError):
+                    self.attach_process(tid)
+            if len(self.threads) == count:
+                break
 
     def on_stop(self, tid: int, event: int) -> None:
         """Update the threads for a stop with this PTRACE_EVENT_*, or 0. Raises ProcessLookupError."""
