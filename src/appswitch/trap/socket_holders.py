@@ -41,9 +41,13 @@ def sockets_in(namespace: int, is_container: bool) -> Iterator[tuple[int, Descri
         for pid in [pid for pid in namespace_processes.of(namespace) if pid not in seen]:
             seen.add(pid)
             ours = visible_listeners.numbers(procfs.open_files_limit(pid)) if is_container else ()
-            for number, link in procfs.links(pid).items():
-                if link.startswith(_PREFIX) and number not in ours:
-                    yield int(link[len(_PREFIX) : -1]), Descriptor(pid, number)
+            try:
+                sockets = procfs.sockets(pid)
+            except OSError:  # it has exited
+                continue
+            for number, inode in sockets.items():
+                if number not in ours:
+                    yield inode, Descriptor(pid, number)
 
 
 def find_in_family(tid: int, number: int, inode: int) -> Descriptor | None:

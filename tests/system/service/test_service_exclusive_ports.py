@@ -84,6 +84,20 @@ def test_a_port_is_free_as_soon_as_nobody_has_its_socket(start):
     assert second("hold_each(80, [('listen',), ('bound',), ('udp',)])") == ["ok"] * 3
 
 
+def test_a_process_that_is_not_dumpable_keeps_its_ports(start):
+    first = start(EXCLUSIVE)
+    second = start(EXCLUSIVE)
+    take = "hold_each(80, [('listen',), ('bound',), ('udp',)])"
+    first("import ctypes")
+    assert first("ctypes.CDLL(None).prctl(4, 0)") == 0  # PR_SET_DUMPABLE
+    assert first(take) == ["ok"] * 3
+    first("copies = [sock.dup() for sock in held]")
+    first("for sock in held: sock.close()")
+    assert second(take) == [TAKEN] * 3
+    first("for sock in copies: sock.close()")
+    assert second(take) == ["ok"] * 3
+
+
 def test_a_port_stays_taken_when_the_worker_is_replaced(new_switch, actor_file, python):
     switch = new_switch()
     switch.up("--workers", "1")
