@@ -173,6 +173,10 @@ def links(tid: int) -> dict[int, str]:
     targets = {}
     try:
         names = os.listdir(f"/proc/{tid}/fd")
+    except PermissionError:  # the process is not dumpable, so only its sockets can be identified
+        with suppress(OSError):
+            return {number: f"socket:[{found}]" for number, found in _sockets_by_fdinfo(tid).items()}
+        return {}
     except OSError:
         return {}
     for name in names:

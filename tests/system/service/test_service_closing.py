@@ -64,3 +64,13 @@ def test_a_childs_listener_lives_as_long_as_its_parents_socket(new_switch, actor
         parent("server.close()")
         parent("socket().getsockname()")  # its worker has had its turn after that
         assert client.errno("call('web', 80)") == "ECONNREFUSED"
+
+
+def test_duplicates_share_a_listener_in_a_process_that_is_not_dumpable(actor):
+    program = actor("undumpable")
+    program("import ctypes")
+    assert program("ctypes.CDLL(None).prctl(4, 0)") == 0  # PR_SET_DUMPABLE
+    program("server = socket(); server.bind(('', 80))")
+    program("with server.dup() as duplicate: duplicate.listen()")
+    program("client = call('127.0.0.1', 80); take(server)[0].send(b'hello')")
+    assert program("client.recv(5).decode()") == "hello"
