@@ -26,7 +26,7 @@ WAS_WAITING = 4
 RESTARTED = 5
 
 
-class Packet(NamedTuple):
+class TracerPacket(NamedTuple):
     """One message. `serial` matches an answer with its request, and `call` is the number of a system call."""
 
     kind: int
@@ -36,7 +36,7 @@ class Packet(NamedTuple):
     call: int = 0
 
 
-def send(link: socket.socket, packet: Packet) -> bool:
+def send(link: socket.socket, packet: TracerPacket) -> bool:
     """Send a packet. Return False if the link is full or closed."""
     try:
         link.send(_FORMAT.pack(*packet), socket.MSG_DONTWAIT | socket.MSG_NOSIGNAL)
@@ -45,7 +45,7 @@ def send(link: socket.socket, packet: Packet) -> bool:
     return True
 
 
-def receive(link: socket.socket) -> Packet | None:
+def receive(link: socket.socket) -> TracerPacket | None:
     """Return the next packet, or None if there is none. Raises EOFError if the other side has closed the link."""
     try:
         data = link.recv(_FORMAT.size, socket.MSG_DONTWAIT)
@@ -55,4 +55,4 @@ def receive(link: socket.socket) -> Packet | None:
         raise EOFError from None
     if not data:
         raise EOFError
-    return Packet._make(_FORMAT.unpack(data))
+    return TracerPacket._make(_FORMAT.unpack(data))

@@ -81,7 +81,7 @@ class Failure(Exception):
         self.errno = code
 
 
-class SignalTracer(Protocol):
+class SignalTracerHandle(Protocol):
     """The process that restarts a program's interrupted calls (`signal_tracer_link`)."""
 
     def attach(self, tid: int) -> None:
@@ -175,7 +175,7 @@ class TrappedProgram:
         self.engine: EngineNetwork | None = None  # for a container: the namespace that its engine made
         #: The user whose privileges apply when options are set for the program.
         self.acting_uid = identity.uid
-        self.signal_tracer: SignalTracer | None = None
+        self.signal_tracer: SignalTracerHandle | None = None
 
     def join(self, other: TrappedProgram) -> None:
         """Share the state of the ports with a program of the same network namespace."""

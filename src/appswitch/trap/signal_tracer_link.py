@@ -8,7 +8,7 @@ import time
 from functools import partial
 
 from appswitch.channel import signal_tracer_protocol as protocol
-from appswitch.channel.signal_tracer_protocol import Packet
+from appswitch.channel.signal_tracer_protocol import TracerPacket
 from appswitch.linux import continue_timer, libc, pidfd, procfs, ptrace
 from appswitch.linux.arch import NR
 from appswitch.linux.seccomp import Call
@@ -38,21 +38,21 @@ class SignalTracerLink:
         self._link = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET, 0, link)
         self._stop_watching = worker.events.on_readable(link, self._on_readable)
         #: The ptrace() calls that wait for the tracer to detach, by request.
-        self._debuggers: dict[Packet, WaitingCall] = {}
+        self._debuggers: dict[TracerPacket, WaitingCall] = {}
         self._serials = itertools.count(time.monotonic_ns())  # answers to the previous worker may still arrive
         #: The cookies of the program's own Unix sockets whose connect() has reached the kernel.
         self._native_connects: set[int] = set()
         #: The cookies for `owes_interruption`.
         self._owed: set[int] = set()
         if program.is_recovered:  # a worker cannot interrupt threads that have a tracer
-            protocol.send(self._link, Packet(protocol.RECOVER))
+            protocol.send(self._link, TracerPacket(protocol.RECOVER))
 
     def attach(self, tid: int) -> None:
-        protocol.send(self._link, Packet(protocol.ATTACH, tid))
+        protocol.send(self._link, TracerPacket(protocol.ATTACH, tid))
 
     def admit_debugger(self, call: Call) -> None:
         target = 0 if call.a0 == ptrace.TRACEME else as_int(call.a1)
-        request = Packet(protocol.DETACH, call.tid, target, next(self._serials))
+        request = TracerPacket(protocol.DETACH, call.tid, target, next(self._serials))
         waiting = self._worker.pending.park(self._program, call)
         self._debuggers[request] = waiting
         waiting.at_end(lambda: self._debuggers.pop(request))
@@ -90,16 +90,16 @@ class SignalTracerLink:
             match packet:
                 case None:
                     return
-                case Packet(protocol.WAS_WAITING, tid, number, call=system_call):
+                case TracerPacket(protocol.WAS_WAITING, tid, number, call=system_call):
                     protocol.send(self._link, packet._replace(value=self._was_waiting(tid, system_call, number)))
-                case Packet(protocol.RESTARTED, tid, is_ignored):
+                case TracerPacket(protocol.RESTARTED, tid, is_ignored):
                     self._program.failed_calls.on_restart(tid)
                     if is_ignored:
                         self._worker.pending.keep_deadline(tid)
-                case Packet(protocol.DETACH):
+                case TracerPacket(protocol.DETACH):
                     self._on_detached(packet)
 
-    def _on_detached(self, request: Packet) -> None:
+    def _on_detached(self, request: TracerPacket) -> None:
         if (waiting := self._debuggers.get(request)) is not None:
             waiting.resume(partial(self._program.proceed, waiting.call))
 

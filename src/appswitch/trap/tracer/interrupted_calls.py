@@ -14,7 +14,7 @@ from functools import partial
 from typing import NamedTuple
 
 from appswitch.channel import signal_tracer_protocol as protocol
-from appswitch.channel.signal_tracer_protocol import Packet
+from appswitch.channel.signal_tracer_protocol import TracerPacket
 from appswitch.launch import filter
 from appswitch.linux import ptrace, signal_frame
 from appswitch.linux.arch import NR, NUMBERS
@@ -37,7 +37,7 @@ def may_be_trapped(number: int, second_argument: int) -> bool:
 
 
 class _Question(NamedTuple):
-    packet: Packet
+    packet: TracerPacket
     frame: SignalFrame
     timer: int
 
@@ -80,7 +80,7 @@ class InterruptedCalls:
                 return
         self._resume(tid)
 
-    def on_answer(self, answer: Packet) -> None:
+    def on_answer(self, answer: TracerPacket) -> None:
         question = self._questions.get(answer.tid)
         if question is None or question.packet.serial != answer.serial:
             return
@@ -102,10 +102,10 @@ class InterruptedCalls:
 
     def _announce(self, tid: int, *, has_handler: bool = True) -> None:
         """Tell the worker of a restart, because it may not know that its answer was lost."""
-        protocol.send(self._link, Packet(protocol.RESTARTED, tid, not has_handler))
+        protocol.send(self._link, TracerPacket(protocol.RESTARTED, tid, not has_handler))
 
     def _ask(self, tid: int, call: Registers, frame: SignalFrame) -> bool:
-        packet = Packet(protocol.WAS_WAITING, tid, as_int(call.arguments[0]), next(self._serials), call.number)
+        packet = TracerPacket(protocol.WAS_WAITING, tid, as_int(call.arguments[0]), next(self._serials), call.number)
         if not protocol.send(self._link, packet):
             return False
         timer = self._timers.call_later(_ANSWER_TIMEOUT, partial(self._end_question, tid))

@@ -14,7 +14,7 @@ import socket
 from contextlib import suppress
 
 from appswitch.channel import signal_tracer_protocol as protocol
-from appswitch.channel.signal_tracer_protocol import Packet
+from appswitch.channel.signal_tracer_protocol import TracerPacket
 from appswitch.linux import continue_timer, procfs, ptrace, registers, signalfd
 from appswitch.linux.timers import Timers
 from appswitch.trap.tracer.debuggers import Debuggers
@@ -43,7 +43,7 @@ class SignalTracer:
         self._interrupted = InterruptedCalls(link, self._timers, self._resume)
         self._debuggers = Debuggers(self._timers, tracees.attach_program)
         #: The worker's requests to detach, each with the threads that are still attached.
-        self._detaching: dict[Packet, set[int]] = {}
+        self._detaching: dict[TracerPacket, set[int]] = {}
         self._children = signalfd.block_all(signal.SIGCHLD)
         self._poll = select.poll()
         self._poll.register(self._children, select.POLLIN)
@@ -144,16 +144,16 @@ class SignalTracer:
             self._poll.unregister(self._link)
             return
         match packet:
-            case Packet(protocol.WAS_WAITING):
+            case TracerPacket(protocol.WAS_WAITING):
                 self._interrupted.on_answer(packet)
-            case Packet(protocol.ATTACH, tid):
+            case TracerPacket(protocol.ATTACH, tid):
                 with suppress(OSError):  # it has exited, or has a debugger
                     self._tracees.attach_process(tid)
-            case Packet(protocol.DETACH, debugger, target):
+            case TracerPacket(protocol.DETACH, debugger, target):
                 self._debuggers.add(debugger, is_traceme=not target)
                 threads = self._tracees.known_as(target, debugger) if target else {debugger}
                 self._detaching[packet] = {tid for tid in threads if _interrupt(tid)}
-            case Packet(protocol.RECOVER):
+            case TracerPacket(protocol.RECOVER):
                 self._recover()
 
     def _confirm_detached(self) -> None:
