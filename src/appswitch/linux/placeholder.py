@@ -61,9 +61,11 @@ def connect(sock: _socket.socket, peer: _socket.socket) -> None:
         with closing(_socket.socket(AF_INET, _STREAM)) as new:
             os.dup2(new.fileno(), peer.fileno(), inheritable=False)  # a socket that has listened cannot connect
         peer.bind(name)
-    sock.setsockopt(IPPROTO_IP, _IP_MINTTL, 0)
+    # Until the peer is connecting, a retransmitted SYN gets a reset, which the placeholder must still ignore.
+    peer.setsockopt(IPPROTO_IP, IP_TTL, _MAX_TTL)
     if (code := peer.connect_ex((LOOPBACK, sock.getsockname()[1]))) not in (0, errno.EINPROGRESS):
         raise OSError(code, "connect")
+    sock.setsockopt(IPPROTO_IP, _IP_MINTTL, 0)
 
 
 def fail(sock: _socket.socket) -> None:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Collection, Iterable
+from collections.abc import Collection
 from contextlib import suppress
 
 from appswitch.linux import libc, pidfd, procfs, program_processes
@@ -15,34 +15,20 @@ def reset_all(inodes: Collection[int]) -> set[int]:
     """Reset the sockets with these inodes, and return those that were not found. This blocks while it searches."""
     remaining = set(inodes)
     for pid in procfs.processes() if remaining else ():
-        with suppress(OSError):  # the process has exited
+        with suppress(OSError):  # the process has exited, or is another user's
             thread = process.thread if (process := program_processes.find(pid)) else pid
-            for number in _candidates(thread, remaining):
-                _reset(thread, number, remaining)
+            for number, inode in procfs.sockets(thread).items():
+                if inode in remaining and _reset(thread, number, inode):
+                    remaining.remove(inode)
         if not remaining:
             break
     return remaining
 
 
-def _candidates(tid: int, inodes: Collection[int]) -> Iterable[int]:
-    """Return the descriptor numbers at which a thread may have one of the sockets."""
-    try:
-        return [number for number, inode in procfs.sockets(tid).items() if inode in inodes]
-    except PermissionError:
-        # The directory of a process that is not dumpable belongs to root, but pidfd_getfd(2) still works.
-        if os.geteuid() not in program_processes.status_numbers(tid, b"Uid:"):
-            return ()
-        return range(sum(program_processes.status_numbers(tid, b"FDSize:")))
-
-
-def _reset(tid: int, number: int, remaining: set[int]) -> None:
-    """Reset a thread's descriptor if it is one of the `remaining` sockets, and remove it from those."""
+def _reset(tid: int, number: int, inode: int) -> bool:
+    """Reset a thread's descriptor `number` if it still is the socket `inode`, and return whether it was."""
     if (fd := pidfd.copy_of(tid, number)) < 0:
-        return
-    try:
-        with suppress(OSError):  # it is another kind of file with the same inode number
-            if (inode := os.fstat(fd).st_ino) in remaining:
-                libc.call("connect", fd, _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS))
-                remaining.remove(inode)
-    finally:
-        os.close(fd)
+        return False
+    with libc.closing_fd(fd):
+        is_same_socket = os.fstat(fd).st_ino == inode
+        return is_same_socket and libc.call("connect", fd, _AF_UNSPEC_ADDRESS, len(_AF_UNSPEC_ADDRESS)) == 0

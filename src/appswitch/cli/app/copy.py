@@ -174,8 +174,11 @@ def ensure_switch(values: Values, plan: Plan) -> RunDir:
         if any(part.has_exclusive_ports for part in plan.parts.values()):
             try:
                 client.require(switch.run_dir, {"exclusive ports": EXCLUSIVE_PORTS})
-            except client.Unsupported as error:
-                warn(str(error))
+            except client.Unsupported:
+                warn(
+                    "the running switch is too old for exclusive ports, so parts that take the same port share it: run "
+                    "`appswitch up --upgrade`, then restart the application"
+                )
         _reserve_names(switch.run_dir)
         return switch.run_dir
 
