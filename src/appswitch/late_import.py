@@ -1,4 +1,4 @@
-"""Upgrades a running switch of version 0.2.0 or 0.3.0 that tries to load a part of this version.
+"""Upgrades a running switch of version 0.2.0 to 0.4.0 that tries to load a part of this version.
 
 Those switches import their API, router, gateway and compiler only when they fork that process. After pip has replaced
 the files, the process would mix two versions, and crash. So each of these entry points imports this module first. In
@@ -7,6 +7,8 @@ an old switch, it runs `appswitch up --upgrade`, and the new switch then starts 
 
 import sys
 
+#: Modules that no longer exist. Switches up to 0.3.0 have loaded the first, and those of 0.4.0 the second.
+_FORMER_MODULES = ("appswitch.switch.wire", "appswitch.relay.loopback_rules")
 _RUN_COMMAND = "import sys; sys.path.insert(0, sys.argv.pop(1)); from appswitch.__main__ import main; sys.exit(main())"
 
 
@@ -23,5 +25,5 @@ def _upgrade_switch() -> None:
     subprocess.run([*command, "--run-dir", run_dir], stdin=subprocess.DEVNULL, start_new_session=True, check=False)
 
 
-if "appswitch.switch.wire" in sys.modules:  # only those versions have this module
+if any(name in sys.modules for name in _FORMER_MODULES):
     _upgrade_switch()

@@ -122,7 +122,12 @@ def stored(host, *, policy, secure):
 
 @pytest.mark.parametrize(
     ("version", "kind", "founder"),
-    [*((version, "plain", "first") for version in RELEASES), ("0.3.0", "secure", "first"), ("0.3.0", "secure", "last")],
+    [
+        *((version, "plain", "first") for version in RELEASES),
+        ("0.3.0", "secure", "first"),
+        ("0.3.0", "secure", "last"),
+        ("0.4.0", "secure", "first"),
+    ],
 )
 def test_a_loaded_cluster_is_upgraded(hosts, actor_on, releases, version, kind, founder):
     versions, has = releases[version], {"policy": version != "0.1.0", "secure": kind == "secure"}

@@ -42,7 +42,7 @@ def await_upgrade(switch, role):
 
 
 @one_mode
-@pytest.mark.parametrize("versions", ["0.2.0", "0.3.0"], indirect=True)
+@pytest.mark.parametrize("versions", ["0.2.0", "0.3.0", "0.4.0"], indirect=True)
 def test_first_api_request_is_answered(new_switch, versions, python):
     switch = new_switch()
     use(switch, versions.released)
@@ -59,6 +59,7 @@ def test_first_api_request_is_answered(new_switch, versions, python):
 
 
 @one_mode
+@pytest.mark.parametrize("versions", ["0.3.0", "0.4.0"], indirect=True)
 def test_router_is_restarted(new_switch, versions):
     switch = new_switch()
     use(switch, versions.released)
