@@ -75,7 +75,7 @@ def hold(attempt: Attempt, destination: bytes, port: int, raw: bytes, retry: Han
 
 
 def _is_up(worker: Worker, program: TrappedProgram, destination: bytes, port: int) -> bool:
-    """Return whether the service exists. An instance that serves nothing yet is starting, whoever else has the port."""
+    """Return whether the service exists. An instance that serves nothing yet is starting, even if others serve."""
     if not found_service(worker.decide(program, destination, port)):
         return False
     instance = redirects.to_instance(worker.table, destination)
