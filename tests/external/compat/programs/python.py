@@ -72,13 +72,17 @@ def uvicorn_reload(scene: Scene) -> None:
     command = [f"{scene.venv}/uvicorn", "--reload", "--host", "0.0.0.0", "--port", "80", "wsgi_app:asgi"]
     server = scene.server("web", command, 80, env={"BLOB": f"{scene.work}/blob"})
 
-    def save_and_request() -> bool:
+    def save() -> bool:
         if "Reloading" not in server.errors():
             (scene.work / "wsgi_app.py").touch()
-        scene.client(scene.repeated(["curl", "-sSf", "http://web/blob"], 10, 2))
-        return server.errors().count("Started server process") > 1
+        return "Finished server process" in server.errors()
 
-    scene.until(save_and_request, "a reload")
+    # The requests come between the two children. Even natively, the first drops connections while it shuts down.
+    scene.until(lambda: "startup complete" in server.errors(), "the first child")
+    with open(scene.work / "wsgi_app.py", "a") as source:
+        source.write("import time\ntime.sleep(1)\n")  # the next child starts slowly
+    scene.until(save, "a reload")
+    scene.client(scene.repeated(["curl", "-sSf", "http://web/blob"], 10, 2))
     scene.stop(server)
 
 
