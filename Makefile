@@ -283,7 +283,7 @@ compat: dev
 lint: dev
 	$(VENV)/bin/ruff check .
 	$(VENV)/bin/ruff format --check --quiet .
-	$(VENV)/bin/clang-format --dry-run --Werror native/*.[ch] native/*/*.[ch]
+	$(VENV)/bin/clang-format --dry-run --Werror native/*/*.[ch] native/core/*/*.[ch]
 	$(VENV)/bin/mypy
 	$(VENV)/bin/lint-imports
 

@@ -27,7 +27,7 @@ class BuildWithRuntime(build_py):
 core = Extension(
     build_core.core.MODULE,
     [os.path.relpath(path) for path in build_core.SOURCES],
-    depends=[os.path.relpath(path) for path in build_core.core.SOURCES.glob("*.h")],
+    depends=[os.path.relpath(path) for path in build_core.core.SOURCES.rglob("*.h")],
     extra_compile_args=build_core.FLAGS,
     py_limited_api=True,
     optional=True,

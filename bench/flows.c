@@ -1,5 +1,6 @@
 /* Prints the CPU nanoseconds that the compiled core takes to record a cached flow. flows.py builds and runs it. */
-#include "../native/flows.c"
+#include "../native/core/transports/flows.c"
+#include "../native/core/worker/clocks.c"
 
 enum { RECORDS = 16384, TIMES = 5000000 };
 

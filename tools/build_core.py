@@ -14,7 +14,7 @@ from pathlib import Path
 
 from appswitch.trap import core
 
-SOURCES = sorted(core.SOURCES.glob("*.c"))
+SOURCES = sorted(core.SOURCES.rglob("*.c"))
 FILE_NAME = "_core.abi3.so"
 FLAGS = [
     *("-std=gnu11", "-fvisibility=hidden", "-fstack-protector-strong", "-fno-plt", "-flto=auto"),

@@ -24,7 +24,7 @@ class HeaderKey:
         self.id = _expand(key, b"id")[:ID_SIZE]
         secret = _expand(key, b"mac")
         self._hmac = hmac.new(secret, digestmod="sha256")
-        #: The HMAC's inner and outer hashes after their first block. The C extension (native/) uses them directly.
+        #: The HMAC's inner and outer hashes after their first block. The C extension (native/core/) uses them directly.
         self.inner, self.outer = (
             hashlib.sha256(bytes(byte ^ pad for byte in secret.ljust(_BLOCK_SIZE, b"\0"))) for pad in (0x36, 0x5C)
         )

@@ -17,7 +17,7 @@ from socket import AF_UNIX, MSG_DONTWAIT, MSG_NOSIGNAL, MSG_OOB, MSG_PEEK, SOCK_
 
 from appswitch.linux.view import view
 
-#: The trigger and the request. No protocol uses this value as urgent data. native/handoff.c has it too.
+#: The trigger and the request. No protocol uses this value as urgent data. native/core/worker/handoff.c has it too.
 BYTE = b"\xa5"
 _PEEK, _SEND = int(MSG_OOB | MSG_PEEK | MSG_DONTWAIT), int(MSG_OOB | MSG_DONTWAIT | MSG_NOSIGNAL)
 _CHUNK = 1 << 18

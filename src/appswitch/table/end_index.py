@@ -2,7 +2,8 @@
 
 All workers share a mapped hash table without chains. Cookies (SO_COOKIE) mostly increase, and an entry keeps the
 highest one that has hashed to it. So one read finds a recent end, or shows that there is none. Only for an older socket
-are the workers' files read, and the result serves all sockets of that time. native/ends.c also writes entries.
+are the workers' files read, and the result serves all sockets of that time.
+native/core/worker/ends.c also writes entries.
 """
 
 from __future__ import annotations

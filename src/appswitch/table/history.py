@@ -4,7 +4,7 @@
     records       two words each: the time (linux.clock), and a description's position << VALUE_BITS | a value
     descriptions  a second ring of two-byte lengths, each followed by MessagePack; many records share one
 
-Words have 64 bits. Flows, events and DNS names use such rings. native/flows.c also writes records.
+Words have 64 bits. Flows, events and DNS names use such rings. native/core/transports/flows.c also writes records.
 """
 
 from __future__ import annotations

@@ -34,7 +34,7 @@ class BlockedAccepts:
         self._on_readable = on_readable
         #: A pidfd for each process that has blocked in accept(), by pid.
         self._process_fds: Final[dict[int, int]] = {}
-        #: The listeners by event handle. The worker's C extension (native/) handles these events itself.
+        #: The listeners by event handle. The worker's C extension (native/core/) handles these events itself.
         self.by_handle: Final[dict[int, Listener]] = {}
 
     def watch(self, listener: Listener) -> None:

@@ -2,7 +2,8 @@
 
 A handler works on copies of the program's sockets. If the program ran while one was open, its close() would not be the
 last: epoll would still report the socket, the peer would see no end of file, and the port would stay bound. So answers
-are queued, and the event loop sends them after the handler has returned. native/answers.c is the C version.
+are queued, and the event loop sends them after the handler has returned.
+native/core/seccomp/answers.c is the C version.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Loads the compiled core, an optional C extension (native/) that speeds up the worker, or says why it cannot."""
+"""Loads the compiled core, an optional C extension (native/core/) that speeds up the worker, or says why it cannot."""
 
 from __future__ import annotations
 
@@ -11,12 +11,12 @@ from appswitch.linux import features
 
 MODULE = "appswitch.trap._core"
 #: The core's C sources. They exist only in a checkout.
-SOURCES = Path(__file__).parents[3] / "native"
+SOURCES = Path(__file__).parents[3] / "native/core"
 
 
 def checksum() -> int:
     """Return a checksum of the core's sources. A core depends on the worker's objects, so it fits only one version."""
-    return zlib.crc32(b"".join(path.read_bytes() for path in sorted(SOURCES.glob("*.[ch]"))))
+    return zlib.crc32(b"".join(path.read_bytes() for path in sorted(SOURCES.rglob("*.[ch]"))))
 
 
 @functools.cache
@@ -26,7 +26,7 @@ def unavailable_reason() -> str | None:
         return f"{features.ENVIRONMENT} names {features.CORE}"
     try:
         built_from = importlib.import_module(MODULE).SOURCES
-        if (SOURCES / "core.h").exists() and built_from != checksum():
+        if (SOURCES / "names.h").exists() and built_from != checksum():
             return "its sources have changed since it was built: run `make venv`"
     except ModuleNotFoundError:
         return (

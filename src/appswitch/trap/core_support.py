@@ -1,4 +1,4 @@
-"""Everything that the core, the worker's C extension (native/), looks up in Python by name, such as its slow paths.
+"""Everything that the worker's C extension (native/core/) looks up in Python by name, such as its slow paths.
 
 The core passes descriptors as numbers, and keeps ownership of them unless a docstring says otherwise: `old` is the
 program's socket, and `new` its replacement. Functions that it calls for every connection are cached, so that no Python
@@ -92,7 +92,7 @@ Reach = results.Reach
 Translate = cluster_ip.Translate
 WaitingCall = waiting_calls.WaitingCall
 
-#: The classes that native/names.h lists, for `verify`.
+#: The classes that native/core/names.h lists, for `verify`.
 CLASSES = (
     Worker, Events, TrappedProgram, SeccompGenerator, epolls.Epolls, options.ProgramOptions, Identity, Call, Decisions,
     ProgramBalancer, Reach, Table, lmdb.Environment, lmdb.Transaction, Service, ends.Ends, EndIndex, End, Listeners,
@@ -106,7 +106,7 @@ CLASSES = (
     EgressPlan, NameDependency, Stamp, Grants, ByEngine, EngineNetwork, RecordLog, OrderedDict, WakeUps,
 )  # fmt: skip
 
-#: The counters' indexes, in the order of `enum counter` in native/core.h.
+#: The counters' indexes, in the order of `enum counter` in native/core/worker/worker.h.
 COUNTERS = [
     counters.INDEX[name]
     for name in (
@@ -254,7 +254,7 @@ def follow_remote(
 def verify(layout: str, support: ModuleType) -> None:
     """Check the layout, and raise ImportError on a mismatch. The extension calls this while it loads.
 
-    `layout` is native/names.h with a line for each class: "Class [*] attribute field=index ...". A star means that
+    `layout` is native/core/names.h with a line for each class: "Class [*] attribute field=index ...". A star means that
     every field must be listed. `support` is the module `core_support`.
     """
     owners = {owner.__name__: owner for owner in support.CLASSES} | {"core_support": support}
@@ -265,7 +265,7 @@ def verify(layout: str, support: ModuleType) -> None:
         else:
             problems.append(f"{name} is not in core_support.CLASSES")
     if problems:
-        raise ImportError(f"native/names.h does not match the Python code: {', '.join(problems)}")
+        raise ImportError(f"native/core/names.h does not match the Python code: {', '.join(problems)}")
 
 
 def _mismatches(owner: object, entries: list[str]) -> Iterator[str]:

@@ -1,7 +1,7 @@
 """Caches where programs' connects go: the routing decision for an address, and the order of a service's instances.
 
 A `Reach` is the decision to connect to a service, and `rows` are its instances in the service table. The worker's
-C extension (native/) reads these caches.
+C extension (native/core/) reads these caches.
 """
 
 from __future__ import annotations

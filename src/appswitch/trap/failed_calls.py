@@ -24,7 +24,8 @@ from appswitch.trap.interruptions import Interruptions, remember_for_thread
 
 #: What is reported for a call that the worker has not received.
 UNKNOWN_CALL = "a call"
-#: The positions in `FailedCalls.state`, as in native/loop.c: the last call's id, and the thread that followed a gap.
+#: The positions in `FailedCalls.state`, as in native/core/loop.c: the last call's id, and the thread that
+#: followed a gap.
 _LAST_ID = 0
 _GAP_THREAD = 1
 #: Seconds within which the second gap must follow the first.

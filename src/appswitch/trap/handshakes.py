@@ -1,6 +1,7 @@
 """Holds the connects over the network that the core, the worker's C extension, has started, while they go normally.
 
-The core adds and completes them (native/handshakes.c). A handshake that fails, is slow, is interrupted, or is looked up
+The core adds and completes them (native/core/transports/handshakes.c).
+A handshake that fails, is slow, is interrupted, or is looked up
 by Python is *escalated*: it leaves this table, and Python continues it as if it had started it.
 """
 

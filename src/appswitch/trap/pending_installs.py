@@ -9,7 +9,7 @@ from typing import Final
 from appswitch.linux.seccomp import Call
 from appswitch.linux.storage import reserve
 
-#: The call's id, the socket's SO_COOKIE, the thread and the program, as in native/answers.c.
+#: The call's id, the socket's SO_COOKIE, the thread and the program, as in native/core/seccomp/answers.c.
 _RECORD = struct.Struct("=QQQQ")
 #: A call's id selects its record. None is ever cleared, because the kernel knows which calls are still unanswered.
 _RECORDS = 128

@@ -106,7 +106,7 @@ class TrappedProgram:
     to. They are keyed by address family and by whether they accept IPv4.
     """
 
-    # The C extension (native/) reads these on every call, and slots are faster.
+    # The C extension (native/core/) reads these on every call, and slots are faster.
     __slots__ = ("__dict__", "_fdinfo", "_groups", "_namespace", "_pidfds", "accepted", "acceptors",
                  "connection_ports", "epolls", "failed_calls", "generator", "identity", "interruptions", "number",
                  "options", "refused", "strays", "touched")  # fmt: skip

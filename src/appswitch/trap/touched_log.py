@@ -12,7 +12,8 @@ from collections.abc import Callable, Iterator, Mapping
 from appswitch.linux.record_log import RecordLog, read_records
 from appswitch.trap.program import TrappedProgram
 
-#: The program's number, the socket's SO_COOKIE, and the option's level and name. native/touched.c writes it too.
+#: The program's number, the socket's SO_COOKIE, and the option's level and name.
+#: native/core/transports/touched.c writes it too.
 _RECORD = struct.Struct("=IQii")
 
 

@@ -2,7 +2,7 @@
 
 That *synchronous wake-up* is the quickest way to resume one thread. But it gathers all of a program's threads on one
 processor, so those that compute between their calls, such as gunicorn's workers, queue there while others are idle.
-The C extension (native/) passes a few calls to `WakeUps.sample`, which then watches how the calling thread runs.
+The C extension (native/core/) passes a few calls to `WakeUps.sample`, which then watches how the calling thread runs.
 """
 
 from __future__ import annotations

@@ -119,7 +119,7 @@ class Reactions(Protocol):
         """Wait until a client's socket and addresses arrive on `fd`, a Unix connection that was accepted too early."""
 
     def handshake_escalated(self, worker: Worker, handshake: Handshake, /) -> None:
-        """Take over a connect to another host that the C extension (native/) started, but cannot finish."""
+        """Take over a connect to another host that the C extension (native/core/) started, but cannot finish."""
 
 
 class Worker:

@@ -38,7 +38,7 @@ def test_nothing_is_missing(kind: str) -> None:
     wanted = subprocess.check_output(["git", "ls-files", "appswitch"], cwd=CHECKOUT / "src", text=True).split()
     wanted += [f"man1/appswitch-{name}.1" for name in COMMANDS]
     wanted += ["system/appswitch.service", "user/appswitch.service", "completions/appswitch", "/_appswitch", "h.fish"]
-    wanted += ["core.h", "runc.c"] if kind == "tar.gz" else ["_core.abi3.so", "appswitch-runc", "appswitch-init"]
+    wanted += ["calls.h", "runc.c"] if kind == "tar.gz" else ["_core.abi3.so", "appswitch-runc", "appswitch-init"]
     hooks = [path.stem for path in (CHECKOUT / "native/bpf").glob("*.c")]
     wanted += [f"bpf/{name}.c" if kind == "tar.gz" else f"kernel/bin/{name}.bpf" for name in hooks]
     found = listing(kind)

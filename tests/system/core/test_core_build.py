@@ -54,7 +54,7 @@ def test_an_old_damaged_or_missing_core_is_reported(tmp_path):
 
     version = Path(sys.executable).with_name("appswitch"), "version", "-o", "json"
     assert '"compiled": true' in said(*version)
-    (tmp_path / "native/loop.c").write_text("/* another version */")
+    (tmp_path / "native/core/loop.c").write_text("/* another version */")
     assert "its sources have changed since it was built: run `make venv`" in said(*version)
     built.write_text("damaged")
     assert "it cannot be loaded" in said(*version)

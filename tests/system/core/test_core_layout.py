@@ -1,4 +1,4 @@
-"""The core loads only if Python's classes are as native/names.h says."""
+"""The core loads only if Python's classes are as native/core/names.h says."""
 
 import shutil
 import subprocess

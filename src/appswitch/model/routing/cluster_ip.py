@@ -74,7 +74,8 @@ def is_left_to_proxy(client: Sandbox, service: ClusterIp, *, is_judged: bool) ->
 def first_index(service: ClusterIp, cookie: int) -> int:
     """Return the index of the endpoint that a socket tries first: a hash of its SO_COOKIE.
 
-    native/balance.c computes the same, so the connects that it leaves to Python do not change the endpoints' shares.
+    native/core/transports/balance.c computes the same, so the connects that it leaves to Python do not change the
+    endpoints' shares.
     """
     for _ in range(3):
         cookie = (cookie ^ cookie >> 32) * 0x9E3779B97F4A7C15 % (1 << 64)

@@ -1,4 +1,7 @@
-"""The default *generator* (source of trapped calls): seccomp user notification. native/notify.c is its C version."""
+"""The default *generator* (source of trapped calls): seccomp user notification.
+
+native/core/seccomp/notify.c is its C version.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Prepares the connects to outside addresses that the core, the worker's C extension, repeats (native/outside.c).
+"""Prepares the connects to outside addresses that the C core repeats (native/core/transports/outside.c).
 
 A *plan* has all that `egress.connect` derives from a routing decision. The core uses it for as long as that decision
 is cached and the DNS names behind it are unchanged.

@@ -1,7 +1,7 @@
-/* In place of native/notify.c, for the fuzzer: asks appswitch.linux.seccomp, where tests/system/hostile/fuzz.py plays the
- * kernel.
+/* In place of native/core/seccomp/notify.c, for the fuzzer: asks appswitch.linux.seccomp, where
+ * tests/system/hostile/fuzz.py plays the kernel.
  */
-#include "core.h"
+#include "seccomp/seccomp.h"
 
 /* What the function returns, or the negative errno that it raises. */
 static long ask(const struct call *call, const char *function, Object rest)

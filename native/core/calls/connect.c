@@ -1,0 +1,127 @@
+/* Handles connect(2) of a new, unbound TCP socket that is allowed. trap/calls/connect.py handles the rest.
+ */
+#include "calls.h"
+
+enum { DNS_PORT = 53 };
+
+/* Read the destination. It is read only once, so the caller cannot change it after the decision. */
+static bool read_address(const struct call *call, union address *address, size_t size)
+{
+    return size >= sizeof(sa_family_t) && size <= sizeof *address &&
+           caller_read(call, ARGUMENT(call, 1), address, size);
+}
+
+static bool is_ip_address(const union address *address, size_t size)
+{
+    sa_family_t family = address->any.sa_family;
+    return (family == AF_INET && size >= sizeof address->v4) || (family == AF_INET6 && size >= sizeof address->v6);
+}
+
+static bool is_new_socket(const struct attempt *attempt)
+{
+    union address own;
+    int sock = attempt->sock;
+    if (!is_own_socket(attempt->call->program, sock) || int_option(sock, SOL_SOCKET, SO_PROTOCOL) != IPPROTO_TCP)
+        return false;
+    checked(getsockname(sock, &own.any, &(socklen_t){sizeof own}));
+    if (own.any.sa_family != attempt->family || own.v4.sin_port)
+        return false;
+    if (attempt->family == AF_INET6 && is_v4(attempt->note.server) && int_option(sock, IPPROTO_IPV6, IPV6_V6ONLY))
+        return false;
+    return !contains(GET(attempt->call->program, refused), attempt->cookie) &&
+           !contains(FINAL(GET(GET(core.worker, table_waiters), held)), attempt->cookie);
+}
+
+/* Return Python's cached route if the table has not changed since, and otherwise ask Python. */
+static Object decide(Object program, struct name to)
+{
+    Object destination = item(name_object(to), 0), port = integer(ntohs(to.port));
+    if (IS(GET(program, options), wait_for))
+        destination = PYTHON(wait_target, core.worker, program, destination, port);
+    Object known =
+        lookup(FINAL(GET(GET(core.worker, decisions), _known)), TUPLE(GET(program, number), destination, port));
+    if (known) {
+        Object reading = C_CALL(FINAL(GET(GET(GET(core.worker, table), _env), begin))), version = C_METHOD(reading, id);
+        C_METHOD(reading, abort);
+        if (as_int(version) == as_int(item(known, 0)))
+            return item(known, 1);
+    }
+    return METHOD(core.worker, decide, program, destination, port);
+}
+
+static bool is_a(Object object, Object type) { return (Object)Py_TYPE(object) == type; }
+
+/* Return the decision for the first endpoint of a ClusterIP, or None if Python must translate it. */
+static Object decide_endpoint(struct attempt *attempt, Object translate)
+{
+    Object program = attempt->call->program;
+    if (!IS(GET(translate, service), endpoints) || IS(GET(program, options), wait_for))
+        return Py_None;
+    attempt->note.server = attempt_choose_endpoint(attempt, translate);
+    Object decision = decide(program, attempt->note.server);
+    bool is_skipped = is_a(decision, SUPPORT(ByEngine)) && IS(decision, no_listener); /* see cluster_ip.choices() */
+    return is_skipped ? Py_None : decision;
+}
+
+/* Answer a second connect() on a Unix pair that reported EINPROGRESS. It succeeds once, as for TCP. */
+static bool confirm(const struct attempt *attempt, Object end)
+{
+    if (GET_INT(end, kind) != UNIX || IS(end, closed) || !IS(end, in_progress) ||
+        contains(FINAL(GET(core.worker, connecting)), attempt->cookie) || poll_readable(attempt->sock, 0) & POLLERR)
+        return false;
+    SET(end, in_progress, Py_False);
+    call_answer(attempt->call, 0);
+    return true;
+}
+
+bool handle_connect(struct call *call)
+{
+    union address address;
+    size_t size = (size_t)INT_ARGUMENT(call, 2);
+    if (!read_address(call, &address, size))
+        return false;
+    if (address.any.sa_family == AF_UNIX)
+        return connect_unix_socket(call, &address, size);
+    if (!is_ip_address(&address, size) || ntohs(address.v4.sin_port) == DNS_PORT)
+        return false;
+    struct attempt attempt = {
+        .call = call,
+        .number = INT_ARGUMENT(call, 0),
+        .family = address.any.sa_family,
+        .note.server = name_decode(&address),
+        .translation = Py_None,
+        .epoll = -1,
+        .started_at = since_boot(),
+    };
+    if (is_link_local(attempt.note.server) ||
+        contains(GET(GET(call->program, interruptions), connects), caller_thread(call)))
+        return false;
+    attempt.sock = caller_copy(call, attempt.number);
+    attempt.cookie = cookie_of(attempt.sock);
+    Object end = lookup(core.ends_by_cookie, attempt.cookie);
+    if (end) {
+        long kind = GET_INT(end, kind);
+        return kind == REMOTE || kind == EGRESS ? handshake_connect_again(&attempt, end) : confirm(&attempt, end);
+    }
+    if (!is_new_socket(&attempt) || memory_is_short())
+        return false;
+    attempt.reach = decide(call->program, attempt.note.server);
+    attempt.touched = lookup(GET(call->program, touched), attempt.cookie);
+    if (is_a(attempt.reach, SUPPORT(Translate))) {
+        if (IS(attempt.reach, by_proxy))
+            return connect_outside(&attempt);
+        attempt.reach = decide_endpoint(&attempt, attempt.reach);
+    }
+    if (is_a(attempt.reach, SUPPORT(Direct)) || is_a(attempt.reach, SUPPORT(ByEngine)))
+        return connect_outside(&attempt);
+    if (!is_a(attempt.reach, SUPPORT(Reach)))
+        return false;
+    if (!attempt.cluster_ip.port && IS(attempt.reach, is_redirected)) {
+        if (IS(GET(call->program, options), wait_for)) /* the instance may still be starting */
+            return false;
+        attempt.cluster_ip = attempt.note.server;
+    }
+    attempt_order(&attempt);
+    attempt.row = item(attempt.rows, 0);
+    return IS(attempt.row, host) ? connect_remote(&attempt) : connect_local(&attempt);
+}

@@ -1,0 +1,90 @@
+/* Handles the socket options that programs use on every connection: SO_ERROR, and those at level IPPROTO_TCP.
+ * trap/calls/options.py handles the rest.
+ */
+#include "calls.h"
+
+static Object key_of(const struct call *call) { return TUPLE(integer(IPPROTO_TCP), integer(INT_ARGUMENT(call, 2))); }
+
+static bool leave_to_kernel(const struct call *call)
+{
+    call_continue(call);
+    return true;
+}
+
+/* Return the option's value after this call, or NULL unless a real TCP socket has accepted the same value before. */
+static Object value_after(const struct call *call, Object end)
+{
+    int value, name = INT_ARGUMENT(call, 2);
+    if (INT_ARGUMENT(call, 4) != sizeof value || !caller_read(call, ARGUMENT(call, 3), &value, sizeof value))
+        return NULL;
+    if (name == TCP_NODELAY)
+        return bytes_of(&(int){value != 0}, sizeof value);
+    return lookup(FINAL(GET(GET(core.worker, option_oracle), _answers)),
+                  TUPLE(GET(end, family), Py_False, integer(IPPROTO_TCP), integer(name), bytes_of(&value, sizeof value),
+                        GET(call->program, acting_uid)));
+}
+
+bool handle_setsockopt(struct call *call)
+{
+    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP || INT_ARGUMENT(call, 2) == TCP_INFO)
+        return false;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    if (end && contains(FINAL(GET(core.worker, background)), cookie))
+        return false;
+    if (!end) {
+        if (!is_own_socket(call->program, sock) || tcp_state(sock) != TCP_CLOSE)
+            return false;
+        touched_add(call->program, cookie, INT_ARGUMENT(call, 2));
+    }
+    if (!end || GET_INT(end, kind) != UNIX)
+        return leave_to_kernel(call);
+    Object value = value_after(call, end);
+    if (!value)
+        return false;
+    end_set_option(end, key_of(call), value);
+    call_answer(call, 0);
+    return true;
+}
+
+/* Return whether the kernel's SO_ERROR is correct: the connect() is not held, failing over or running in the
+ * background.
+ */
+static bool error_is_native(const struct call *call)
+{
+    if (contains(GET(GET(call->program, interruptions), errors), caller_thread(call)))
+        return false;
+    Object held = FINAL(GET(GET(core.worker, table_waiters), held)),
+           remote = FINAL(GET(GET(core.worker, remote_connects), _by_cookie)),
+           background = FINAL(GET(core.worker, background));
+    if (!length(held) && !length(remote) && !length(background) && !length(FINAL(GET(core.handshakes, by_cookie))))
+        return true;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object cookie = cookie_of(sock);
+    return !contains(held, cookie) && !contains(background, cookie) && handshake_settle(cookie, sock);
+}
+
+bool handle_getsockopt(struct call *call)
+{
+    if (INT_ARGUMENT(call, 1) == SOL_SOCKET && INT_ARGUMENT(call, 2) == SO_ERROR)
+        return error_is_native(call) && leave_to_kernel(call);
+    if (INT_ARGUMENT(call, 1) != IPPROTO_TCP)
+        return false;
+    int sock = caller_copy(call, INT_ARGUMENT(call, 0));
+    Object end = lookup(core.ends_by_cookie, cookie_of(sock));
+    if (!end)
+        return false;
+    if (GET_INT(end, kind) != UNIX)
+        return leave_to_kernel(call);
+    Object value = lookup(GET(end, options), key_of(call));
+    if (!value)
+        return false;
+    size_t size;
+    const char *data = as_bytes(value, &size);
+    int error = caller_write_value(call, data, size);
+    if (is_cancelled(error))
+        call_interrupted(call, ENOENT);
+    else
+        call_answer(call, error);
+    return true;
+}

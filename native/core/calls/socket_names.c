@@ -1,0 +1,58 @@
+/* Handles getsockname(2) and getpeername(2) on connections and listeners, as trap/calls/names.py does. */
+#include "calls.h"
+
+/* Duplicate the descriptor in the call's first argument. If it is not open, answer with EBADF and return -1.
+ * Programs such as uWSGI search for their sockets by trying every number up to the limit of open files.
+ */
+static int copy_or_answer(const struct call *call)
+{
+    int copy = caller_copy_if_open(call, INT_ARGUMENT(call, 0));
+    if (copy < 0)
+        call_answer(call, EBADF);
+    return copy;
+}
+
+static bool answer_with_name(const struct call *call, int sock, Object record, Object name)
+{
+    struct name answer = name_from(item(name, 0), item(name, 1));
+    uint32_t scope = name_scope(call->program, sock, answer);
+    int error = caller_write_name(call, (int)GET_INT(record, family), answer, scope);
+    if (is_cancelled(error))
+        call_interrupted(call, ENOENT);
+    else
+        call_answer(call, error);
+    return true;
+}
+
+bool handle_getsockname(struct call *call)
+{
+    int sock = copy_or_answer(call);
+    if (sock < 0)
+        return true;
+    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    if (end)
+        return answer_with_name(call, sock, end, GET(end, local));
+    Object listener = lookup(core.listeners_by_cookie, cookie);
+    if (!listener && !(listener = lookup(GET(core.listeners, _guests), cookie)))
+        return pass_socket(call, sock);
+    /* The scope of a link-local address comes from the listener's native socket, which Python consults. */
+    Object name = GET(listener, name);
+    return !is_link_local(name_from(item(name, 0), item(name, 1))) && answer_with_name(call, sock, listener, name);
+}
+
+bool handle_getpeername(struct call *call)
+{
+    int sock = copy_or_answer(call);
+    if (sock < 0)
+        return true;
+    Object cookie = cookie_of(sock), end = lookup(core.ends_by_cookie, cookie);
+    if (!end)
+        return pass_socket(call, sock);
+    if (IS(end, closed) || contains(FINAL(GET(core.worker, connecting)), cookie))
+        return false;
+    union address real;
+    if (GET_INT(end, kind) == UNIX ? poll_readable(sock, 0) & POLLERR
+                                   : getpeername(sock, &real.any, &(socklen_t){sizeof real}))
+        return false;
+    return answer_with_name(call, sock, end, GET(end, peer));
+}

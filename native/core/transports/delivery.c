@@ -1,0 +1,97 @@
+/* Delivers the server's end of a connection to an accept() call, whether that is running or parked. */
+#include "transports.h"
+
+/* Python copies the options of a listener that has more than this many. */
+enum { MAX_INHERITED = 16 };
+
+int accept_flags(const struct call *call) { return call->raw.data.nr == SYS_accept4 ? INT_ARGUMENT(call, 3) : 0; }
+
+/* Copy a listener's options to an accepted socket. Return the emulated options to store with it, or NULL. */
+static Object inherit(Object listener, int end, enum kind kind)
+{
+    Object inherited = GET(listener, inherited), options = GET(listener, options);
+    if (length(inherited) > MAX_INHERITED || (kind != UNIX && length(options) > MAX_INHERITED))
+        return PYTHON(inherit, listener, integer(end), integer(kind));
+    if (kind == TCP || kind == INGRESS)
+        reset_at_close(end, false);
+    for (Py_ssize_t at = 0; at < length(inherited); at++) {
+        Object option = item(inherited, at);
+        size_t size;
+        const char *value = as_bytes(item(option, 2), &size);
+        checked(setsockopt(end, (int)as_int(item(option, 0)), (int)as_int(item(option, 1)), value, (socklen_t)size));
+    }
+    if (!length(options))
+        return NULL;
+    options = keep(PyDict_Copy(options));
+    discard(options, TUPLE(integer(IPPROTO_TCP), integer(TCP_DEFER_ACCEPT)));
+    if (kind != UNIX) {
+        Object option, value;
+        for (Py_ssize_t at = 0; PyDict_Next(options, &at, &option, &value);) {
+            size_t size;
+            const char *data = as_bytes(value, &size);
+            option_apply(end, option, data, (socklen_t)size);
+        }
+        set_int_option(end, SOL_SOCKET, SO_PRIORITY, 0); /* IP_TOS sets it, but not by inheritance */
+    }
+    return options;
+}
+
+/* Watch an accepted TCP socket, as AcceptedSockets.add() does. Python creates the program's epoll on first use. */
+static void track(Object program, int end, Object cookie)
+{
+    int epoll = (int)GET_INT(program, accepted);
+    if (epoll < 0)
+        METHOD(GET(core.worker, accepted), add, program, integer(end), cookie);
+    else
+        epoll_ctl(epoll, EPOLL_CTL_ADD, end, &(struct epoll_event){EPOLLONESHOT, {.u64 = as_unsigned(cookie)}});
+}
+
+/* Answer accept() with the socket `end`. `waiter` is set if the call was parked. Return false if the connection still
+ * has to be accepted.
+ */
+bool answer_accept(const struct call *call, Object waiter, Object listener, int end, const struct note *note)
+{
+    int flags = accept_flags(call), family = (int)GET_INT(listener, family);
+    Object cookie = cookie_of(end);
+    uint32_t scope = name_scope(call->program, end, note->client);
+    Object record = end_add(call->program, cookie, family, true, note, inherit(listener, end, note->kind));
+    if (note->kind == TCP) {
+        end_allow_rebinding(record, end);
+        track(call->program, end, cookie);
+    }
+    if (waiter)
+        waiter_leave(listener, waiter);
+    int error = ARGUMENT(call, 1) ? caller_write_name(call, family, note->client, scope) : 0;
+    bool dropped = error && !is_cancelled(error); /* the kernel drops the connection too */
+    if (!error) {
+        if (flags & SOCK_NONBLOCK)
+            fcntl(end, F_SETFL, O_NONBLOCK);
+        error = call_answer_with_socket(call, listener, end, cookie, flags & SOCK_CLOEXEC);
+    }
+    if (is_cancelled(error))
+        call_interrupted(call, ENOENT);
+    else if (error)
+        call_answer(call, dropped ? error : EMFILE);
+    if (waiter)
+        waiter_answered(waiter);
+    if (error) {
+        fcntl(end, F_SETFL, 0);
+        METHOD(core.ends, forget, cookie);
+    } else {
+        count(ACCEPTED);
+        SET(listener, accepts, integer(GET_INT(listener, accepts) + 1));
+    }
+    return !error || dropped;
+}
+
+/* Answer the call that waiter_first() returned. If it was cancelled since, the socket goes to the next call or into the
+ * queue.
+ */
+void give_to_waiter(Object listener, Object waiter, int end, const struct note *note)
+{
+    struct call call = call_from(GET(waiter, program), GET(waiter, call));
+    bool ours = (Object)Py_TYPE(GET(call.program, generator)) == SUPPORT(SeccompGenerator);
+    if (!ours || IS(call.program, strays) || IS(waiter, done) || GET(waiter, _timer) != Py_None ||
+        !answer_accept(&call, waiter, listener, end, note))
+        PYTHON(deliver_established, core.worker, listener, integer(end), note_object(note));
+}

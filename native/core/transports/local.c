@@ -1,0 +1,259 @@
+/* Connects to a service on this host, by a Unix pair or by TCP inside the client's namespace. It mirrors unix.py,
+ * tcp.py, acceptors.py and own_port.py in trap/transports/.
+ */
+#include "transports.h"
+
+#include <sys/stat.h>
+
+#ifndef SO_PASSRIGHTS
+#define SO_PASSRIGHTS 83
+#endif
+
+enum { LOOPBACK_MS = 50 };
+
+static bool has_set_any(const struct attempt *attempt, Object options)
+{
+    return !is_true(C_METHOD(options, isdisjoint, attempt->touched));
+}
+
+static void deliver(const struct attempt *attempt, int theirs, const struct note *note)
+{
+    if (attempt->waiter)
+        give_to_waiter(attempt->listener, attempt->waiter, theirs, note);
+    else if (!carrier_send(attempt->carrier, theirs, note)) /* the listener has just closed */
+        PYTHON(put_in_queue, core.worker, attempt->call->program, attempt->row, integer(theirs), note_object(note),
+               boolean(note->word));
+}
+
+static void fail(const struct attempt *attempt, int error)
+{
+    flow_record(attempt, error);
+    call_answer(attempt->call, error);
+}
+
+/* TCP */
+
+/* Close any connections in a listener's queue, because the worker did not make them. */
+static void drain(int listener)
+{
+    int stray;
+    while (poll_readable(listener, 0) == POLLIN && (stray = accept4(listener, NULL, NULL, SOCK_CLOEXEC)) >= 0)
+        close(stray);
+}
+
+/* Accept the peer of the socket with this name, which has just connected. Return -1 if it does not arrive. */
+static int accept_peer(int listener, struct name client)
+{
+    while (poll_readable(listener, LOOPBACK_MS) == POLLIN) {
+        union address address;
+        int theirs = accept4(listener, &address.any, &(socklen_t){sizeof address}, SOCK_CLOEXEC);
+        if (theirs < 0 && (errno == EAGAIN || errno == ECONNABORTED))
+            continue;
+        checked(theirs);
+        struct name peer = name_decode(&address);
+        if (!memcmp(&peer, &client, sizeof peer))
+            return own(theirs);
+        close(theirs);
+    }
+    return -1;
+}
+
+/* Connect to the worker's acceptor. Return the accepted socket or -1, and set `error` to the result of connect(). */
+static int to_acceptor(const struct attempt *attempt, int *error)
+{
+    Object v4 = boolean(is_v4(attempt->note.server));
+    Object acceptor_choice = CACHED(acceptor_for, integer(attempt->family), v4, GET(attempt->row, dual));
+    Object found = lookup(GET(attempt->call->program, acceptors), item(acceptor_choice, 0));
+    if (!found) {
+        *error = EADDRNOTAVAIL;
+        return -1;
+    }
+    int acceptor = (int)as_int(C_METHOD(found, fileno));
+    drain(acceptor);
+    union address inside;
+    socklen_t size = (socklen_t)copy_bytes(&inside, sizeof inside, item(acceptor_choice, 1));
+    *error = connect(attempt->sock, &inside.any, size) ? errno : 0;
+    if (*error && *error != EINPROGRESS)
+        return -1;
+    int theirs = accept_peer(acceptor, name_of(attempt->sock));
+    if (theirs < 0)
+        *error = ECONNREFUSED;
+    return theirs;
+}
+
+static bool is_to_itself(const struct attempt *attempt)
+{
+    return !attempt->cluster_ip.port && GET_INT(attempt->row, program) == GET_INT(attempt->call->program, number);
+}
+
+/* Return whether the program's only listener at the port has a TCP socket that accepts without waiting for data. */
+static bool has_plain_own_port(const struct attempt *attempt)
+{
+    Object listener = attempt->listener;
+    int native = listener && !IS(listener, is_shared) ? (int)GET_INT(listener, native) : -1;
+    return length(attempt->rows) == 1 && native >= 0 && is_own_socket(attempt->call->program, native) &&
+           !int_option(native, IPPROTO_TCP, TCP_DEFER_ACCEPT);
+}
+
+/* Connect without blocking for long, because a filter of the program may drop the SYN. Return the errno, or 0. */
+static int connect_briefly(int sock, const union address *address, socklen_t size)
+{
+    struct timeval saved, brief = {.tv_usec = LOOPBACK_MS * 1000};
+    if (checked(fcntl(sock, F_GETFL)) & O_NONBLOCK)
+        return connect(sock, &address->any, size) ? errno : 0;
+    checked(getsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &saved, &(socklen_t){sizeof saved}));
+    checked(setsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &brief, sizeof brief));
+    int error = connect(sock, &address->any, size) ? errno : 0;
+    checked(setsockopt(sock, SOL_SOCKET, SO_SNDTIMEO, &saved, sizeof saved));
+    return error == EINPROGRESS ? ETIMEDOUT : error;
+}
+
+/* Like to_acceptor(), for the TCP socket of the program's own listener. A failure leaves the socket unconnected. */
+static int to_own_port(struct attempt *attempt, int *error)
+{
+    int native = (int)GET_INT(attempt->listener, native);
+    drain(native);
+    union address server;
+    *error = connect_briefly(attempt->sock, &server, name_encode(&server, attempt->family, attempt->note.server));
+    struct name client = name_of(attempt->sock);
+    int theirs = !*error || *error == EINPROGRESS ? accept_peer(native, client) : -1;
+    if (theirs < 0) {
+        checked(connect(attempt->sock, &(struct sockaddr){.sa_family = AF_UNSPEC}, sizeof(struct sockaddr)));
+        return -1;
+    }
+    attempt->note.client = client;
+    no_exception(PySet_Add(GET(attempt->call->program, connection_ports), integer(ntohs(attempt->note.server.port))));
+    struct stat owner;
+    checked(fstat(native, &owner));
+    if (owner.st_uid != core.uid && fchown(theirs, owner.st_uid, owner.st_gid))
+        errno = 0; /* the socket then shows the switch's user */
+    return theirs;
+}
+
+static void over_tcp(struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    attempt->note.kind = TCP;
+    int error, theirs = is_to_itself(attempt) ? to_own_port(attempt, &error) : -1;
+    if (theirs < 0 && (theirs = to_acceptor(attempt, &error)) < 0) {
+        fail(attempt, error);
+        return;
+    }
+    attempt_add_end(attempt, attempt->cookie, NULL);
+    deliver(attempt, theirs, &attempt->note);
+    count(OVER_TCP);
+    flow_record(attempt, 0);
+    call_answer(call, error);
+}
+
+/* The Unix pair */
+
+static bool unix_is_wanted(const struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    if (attempt->touched && has_set_any(attempt, SUPPORT(TCP_ONLY)))
+        return false;
+    Object service_transport = GET(attempt->row, transport),
+           call_site = unsigned_integer(call->raw.data.instruction_pointer);
+    bool is_safe = core.buffers_suffice && !is_to_itself(attempt) &&
+                   !is_true(CACHED(dies_of_sigpipe, caller_thread(call), call_site));
+    return is_true(
+        CACHED(unix_is_wanted, GET(GET(call->program, options), transport), service_transport, boolean(is_safe)));
+}
+
+/* Replace the caller's socket with our end of the pair. Return false if the caller keeps its own. */
+static bool swap(struct attempt *attempt, int ours)
+{
+    const struct call *call = attempt->call;
+    /* Update the epoll first, so that it has one of the two sockets even if the worker dies here. */
+    epoll_change(attempt, EPOLL_CTL_ADD, ours);
+    errno = call_replace(call, ours, attempt->number, attempt->cloexec);
+    if (is_cancelled(errno))
+        return false;
+    checked(-errno);
+    if (attempt_close_last(attempt))
+        return true;
+    long old = as_int(PYTHON(swap_dups, call->program, call_object(call),
+                             keep(PyBytes_FromString(attempt->description)), integer(ours), integer(attempt->epoll)));
+    if (old >= 0)
+        attempt->sock = own(old);
+    return old < 0;
+}
+
+/* Connect by a Unix pair. Return false if TCP has to be used instead. */
+static bool over_unix(struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    int pair[2];
+    checked(socketpair(AF_UNIX, SOCK_STREAM | SOCK_CLOEXEC, 0, pair));
+    int ours = own(pair[0]), theirs = own(pair[1]);
+    for (int side = 0; side < 2; side++) {
+        set_int_option(pair[side], SOL_SOCKET, core.buffer_option, core.buffer_size);
+        if (core.pass_rights)
+            set_int_option(pair[side], SOL_SOCKET, SO_PASSRIGHTS, 0);
+    }
+    struct note note = attempt->note;
+    if (!attempt->waiter) { /* handoff.reset_unless_accepted */
+        checked(send(ours, "", 1, MSG_NOSIGNAL));
+        note.word = htobe64(1);
+    }
+    attempt_copy_options(attempt, ours);
+    Object cookie = cookie_of(ours), options = NULL;
+    if (attempt->touched)
+        options = touched_copy_to_unix(attempt, ours);
+    Object end = attempt_add_end(attempt, cookie, options);
+    bool swapped = swap(attempt, ours);
+    close_now(ours); /* if the program did not get it, this removes it from the epolls */
+    if (!swapped) {
+        METHOD(core.ends, forget, cookie);
+        return false;
+    }
+    deliver(attempt, theirs, &note);
+    end_connected(end);
+    count(OVER_UNIX);
+    flow_record(attempt, 0);
+    SET(end, in_progress, boolean(attempt->nonblocking));
+    call_answer(call, attempt->nonblocking ? EINPROGRESS : 0);
+    return true;
+}
+
+/* Return whether the listener has set SO_RCVBUF, which complicates a TCP handshake (trap/listener_options.py). */
+static bool has_window(const struct attempt *attempt)
+{
+    if (attempt->listener)
+        return contains(GET(attempt->listener, options), SUPPORT(RECEIVE_BUFFER));
+    char path[48], first;
+    snprintf(path, sizeof path, "state/window-%llu", (unsigned long long)as_unsigned(GET(attempt->row, cookie)));
+    return readlink(path, &first, 1) > 0;
+}
+
+bool connect_local(struct attempt *attempt)
+{
+    Object listener = attempt->listener = lookup(core.listeners_by_cookie, GET(attempt->row, cookie));
+    /* These options complicate a TCP handshake, and any connection may fall back to TCP. */
+    if (attempt->touched && has_set_any(attempt, SUPPORT(SPECIAL_OPTIONS)))
+        return false;
+    if (is_to_itself(attempt) && !has_plain_own_port(attempt))
+        return false;
+    enum registered registered = IMMOVABLE;
+    if (unix_is_wanted(attempt)) {
+        attempt_describe(attempt);
+        bool resets = attempt->carried.linger.l_onoff && !attempt->carried.linger.l_linger;
+        if (!resets && (registered = epoll_find(attempt, false)) == UNKNOWN)
+            return false;
+    }
+    /* For another worker's listener the check is a system call, which a Unix pair does not need. */
+    if ((listener || registered == IMMOVABLE) && has_window(attempt))
+        return false;
+    attempt->waiter = listener ? waiter_first(listener) : NULL;
+    if (!attempt->waiter && (attempt->carrier = carrier_open(attempt->row)) < 0)
+        return false;
+    attempt_set_addresses(attempt, UNIX);
+    if (registered == IMMOVABLE || !over_unix(attempt)) {
+        if (registered == MOVABLE && has_window(attempt))
+            return false; /* the caller has kept its socket, so Python can start over */
+        over_tcp(attempt);
+    }
+    attempt_count_turn(attempt);
+    return true;
+}

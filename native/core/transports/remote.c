@@ -1,0 +1,70 @@
+/* Connects to another host, with the header in the SYN. handshakes.c waits for the reply, and Python handles failover
+ * to the next instance (trap/transports/remote.py).
+ */
+#include "transports.h"
+
+/* Return whether earlier connections to this host have worked, including Fast Open. */
+static bool is_healthy_host(Object address)
+{
+    Object peer = lookup(FINAL(GET(core.hosts, _peers)), address);
+    return peer && now() >= as_float(GET(peer, _plain_until)) && !contains(FINAL(GET(core.hosts, _silent)), address);
+}
+
+static int open_socket(const struct attempt *attempt, int family)
+{
+    Object program = attempt->call->program;
+    int ours = own(socket(family, SOCK_STREAM | SOCK_CLOEXEC, 0));
+    uid_t uid = (uid_t)GET_INT(GET(program, identity), uid);
+    if (uid != core.uid)
+        checked(fchown(ours, uid, (gid_t)-1)); /* for `ss`, and for routing rules by user */
+    attempt_copy_options(attempt, ours);
+    if (attempt->touched)
+        PYTHON(remote_options, attempt->touched, integer(attempt->sock), integer(ours));
+    set_int_option(ours, IPPROTO_TCP, TCP_FASTOPEN_NO_COOKIE, 1);
+    return ours;
+}
+
+bool connect_remote(struct attempt *attempt)
+{
+    const struct call *call = attempt->call;
+    Object real = GET(attempt->row, real), family = integer(attempt->family);
+    if (!is_healthy_host(item(real, 0)))
+        return false;
+    if (attempt->rotation)
+        family = is_true(item(attempt->rotation, Rotation_has_ipv6_host)) ? integer(AF_INET6) : family;
+    else if (length(attempt->rows) > 1)
+        family = PYTHON(host_family, family, attempt->rows);
+    union address to;
+    socklen_t to_size = (socklen_t)copy_bytes(&to, sizeof to, CACHED(real_address, family, real));
+    attempt_describe(attempt);
+    if (!to_size || epoll_find(attempt, true) != MOVABLE)
+        return false;
+    attempt_set_addresses(attempt, REMOTE);
+    uint8_t header[MAX_HEADER_SIZE];
+    size_t size = header_write(header, attempt);
+    if (!size)
+        return false;
+    int ours = open_socket(attempt, to.any.sa_family);
+    ssize_t sent = sendto(ours, header, size, MSG_FASTOPEN | MSG_DONTWAIT | MSG_NOSIGNAL, &to.any, to_size);
+    if (sent < 0)
+        return false;
+    attempt_count_turn(attempt);
+    int state = tcp_state(ours);
+    if (state == TCP_CLOSE || (size_t)sent < size) {
+        Object object = call_object(call), note = note_object(&attempt->note);
+        Object unsent = bytes_of(header + sent, size - (size_t)sent);
+        Object given = name_object(attempt->cluster_ip);
+        PYTHON(continue_remote, core.worker, call->program, object, integer(disown(attempt->sock)), attempt->reach,
+               attempt->rows, note, integer(disown(ours)), unsent, attempt->translation, given);
+        return true;
+    }
+    Object end = attempt_exchange(attempt, ours);
+    count(TO_REMOTE);
+    if (state != TCP_SYN_SENT)
+        answer_connected(attempt, ours);
+    else if (!handshake_begin(attempt, end, ours))
+        PYTHON(follow_remote, core.worker, call->program, call_object(call), attempt->rows, end, integer(disown(ours)),
+               boolean(attempt->nonblocking), attempt->reach, unsigned_integer(attempt->started_at),
+               attempt->translation);
+    return true;
+}

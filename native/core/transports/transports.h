@@ -1,0 +1,85 @@
+/* The layer that makes a connection once Python has decided where it goes, as trap/transports/ does. */
+#pragma once
+
+#include "../seccomp/seccomp.h"
+
+/* One connect() in progress, as in trap/transports/attempt.py. */
+struct attempt {
+    const struct call *call;
+    int sock, number, family;
+    /* For an outside address, `reach` is an EgressPlan, and there are no rows. */
+    Object cookie, touched, reach, rotation, rows, row;
+    bool is_order_cached; /* the rotation supplied the rows */
+    uint64_t started_at;
+    struct note note;
+    /* The address that the program gave, if that is a ClusterIP or is redirected. Otherwise its port is 0. */
+    struct name cluster_ip;
+    /* A cluster_ip.Translation for a ClusterIP, or None. */
+    Object translation;
+    /* On this host, the server's socket goes to a waiting accept(), or else into the listener's queue by a carrier. */
+    Object listener, waiter;
+    int carrier;
+    /* Set by attempt_describe(). */
+    char description[256];
+    bool nonblocking, cloexec;
+    struct carried {
+        int keep_alive;
+        struct linger linger;
+        struct timeval receive_timeout, send_timeout;
+    } carried;
+    /* Set by epoll_find(): our copy of the epoll in which the socket is registered, or -1. */
+    int epoll;
+    struct epoll_event registration;
+};
+
+/* attempt.c */
+void attempt_describe(struct attempt *);
+void attempt_set_addresses(struct attempt *, enum kind);
+void attempt_copy_carried(const struct attempt *, int ours);
+void attempt_copy_options(const struct attempt *, int ours);
+Object attempt_add_end(const struct attempt *, Object cookie, Object options);
+bool attempt_close_last(struct attempt *);
+Object attempt_exchange(struct attempt *, int ours);
+
+/* balance.c */
+struct name attempt_choose_endpoint(struct attempt *, Object translate);
+bool attempt_can_fail_over(const struct attempt *);
+void attempt_order(struct attempt *);
+void attempt_count_turn(const struct attempt *);
+
+/* flows.c */
+void flows_attach(void);
+void flow_record(const struct attempt *, int error);
+
+/* epolls.c */
+enum registered { MOVABLE, IMMOVABLE, UNKNOWN };
+bool handle_epoll_create(struct call *);
+enum registered epoll_find(struct attempt *, bool is_required);
+void epoll_change(const struct attempt *, int operation, int fd);
+
+/* touched.c */
+void touched_add(Object program, Object cookie, int name);
+Object touched_copy_to_unix(const struct attempt *, int ours);
+
+/* handshakes.c */
+void answer_connected(const struct attempt *, int ours);
+bool handshake_begin(const struct attempt *, Object end, int ours);
+bool handshake_park(const struct attempt *, Object end, int ours);
+bool handshake_settle(Object cookie, int sock);
+bool handshake_connect_again(const struct attempt *, Object end);
+void handshakes_serve(void);
+
+/* header.c */
+enum { MAX_HEADER_SIZE = 2048 };
+size_t header_write(uint8_t header[MAX_HEADER_SIZE], const struct attempt *);
+size_t header_check(const uint8_t *data, size_t size, Object listener, uint32_t source, struct note *, Object *header);
+
+/* delivery.c */
+int accept_flags(const struct call *);
+bool answer_accept(const struct call *, Object waiter, Object listener, int end, const struct note *);
+void give_to_waiter(Object listener, Object waiter, int end, const struct note *);
+
+/* local.c, remote.c and outside.c: the transports. */
+bool connect_local(struct attempt *);
+bool connect_remote(struct attempt *);
+bool connect_outside(struct attempt *);

@@ -1,0 +1,111 @@
+/* Sends and receives carriers: Unix connections that bring the server's socket into a listener's accept queue.
+ * peer/handoff.py explains the design.
+ */
+#include "worker.h"
+
+#include <sys/un.h>
+
+#define RESET_REQUEST 0xa5 /* BYTE in peer/unix_reset.py */
+
+union one_descriptor {
+    struct cmsghdr head;
+    char buffer[CMSG_SPACE(sizeof(int))];
+};
+
+Object note_object(const struct note *note)
+{
+    Object client = name_object(note->client), server = name_object(note->server);
+    return PYTHON(Note, integer(note->kind), item(client, 0), item(client, 1), item(server, 0), item(server, 1));
+}
+
+/* Connect a carrier to a row's listener. Return -1 if its queue is full or it is closed. */
+int carrier_open(Object row)
+{
+    struct sockaddr_un address = {.sun_family = AF_UNIX};
+    copy_bytes(address.sun_path, sizeof address.sun_path - 1, keep(PyUnicode_AsUTF8String(GET(row, listener))));
+    int carrier = socket(AF_UNIX, SOCK_STREAM | SOCK_NONBLOCK | SOCK_CLOEXEC, 0);
+    if (carrier < 0 || connect(own(carrier), (struct sockaddr *)&address, sizeof address))
+        return -1;
+    return carrier;
+}
+
+/* Send the server's socket over a carrier, and close it. Return false, and keep it, if the listener has closed. */
+bool carrier_send(int carrier, int end, const struct note *note)
+{
+    if (note->kind == TCP)
+        reset_at_close(end, true); /* closing the listener resets a connection that is not accepted yet */
+    union one_descriptor control = {.buffer = {0}};
+    control.head.cmsg_len = CMSG_LEN(sizeof end);
+    control.head.cmsg_level = SOL_SOCKET;
+    control.head.cmsg_type = SCM_RIGHTS;
+    memcpy(control.buffer + CMSG_LEN(0), &end, sizeof end);
+    struct iovec data = {(void *)note, sizeof *note};
+    struct msghdr message = {
+        .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+    bool sent = sendmsg(carrier, &message, MSG_NOSIGNAL) >= 0;
+    if (sent)
+        close_now(end);
+    close_now(carrier);
+    return sent;
+}
+
+static bool is_from_switch(struct ucred peer)
+{
+    return peer.uid == core.uid &&
+           (peer.pid == core.pid || contains(GET(GET(core.worker, peers), _pids), integer(peer.pid)));
+}
+
+static int receive_in_python(int carrier, struct note *note)
+{
+    Object taken = METHOD(GET(core.worker, receiver), receive, integer(disown(carrier)));
+    if (taken == Py_None)
+        return -1;
+    Object received_note = item(taken, 1);
+    *note = (struct note){
+        .kind = (uint8_t)as_int(item(received_note, Note_kind)),
+        .client = name_from(item(received_note, Note_client), item(received_note, Note_client_port)),
+        .server = name_from(item(received_note, Note_server), item(received_note, Note_server_port)),
+    };
+    return own(as_int(item(taken, 0)));
+}
+
+/* Return the socket that an accepted carrier brings, or -1 if there is none or the sender is not the switch. */
+int carrier_receive(int carrier, struct note *note)
+{
+    union one_descriptor control;
+    struct iovec data = {note, sizeof *note};
+    struct msghdr message = {
+        .msg_iov = &data, .msg_iovlen = 1, .msg_control = &control, .msg_controllen = sizeof control};
+    struct ucred peer;
+    checked(getsockopt(carrier, SOL_SOCKET, SO_PEERCRED, &peer, &(socklen_t){sizeof peer}));
+    if (!is_from_switch(peer))
+        return receive_in_python(carrier, note);
+    ssize_t size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    if (size < 0 && errno == EAGAIN) { /* another worker has connected, but not yet sent */
+        if (!poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)))) {
+            METHOD(GET(core.worker, receiver), _postpone, integer(disown(carrier)));
+            return -1;
+        }
+        size = recvmsg(carrier, &message, MSG_DONTWAIT | MSG_CMSG_CLOEXEC);
+    }
+    if (size < 0)
+        return receive_in_python(carrier, note);
+    int end = -1;
+    if (message.msg_controllen >= CMSG_LEN(sizeof end) && control.head.cmsg_type == SCM_RIGHTS) {
+        memcpy(&end, control.buffer + CMSG_LEN(0), sizeof end);
+        own(end);
+    }
+    if (size != sizeof *note)
+        return -1;
+    if (end < 0)
+        return is_true(METHOD(GET(core.worker, receiver), is_connection, integer(carrier))) ? carrier : -1;
+    if (peer.pid != core.pid) /* wait until the sender has closed its copy */
+        poll_readable(carrier, (int)as_int(SUPPORT(ARRIVAL_MS)));
+    if (note->word)
+        checked(recv(end, &(char){0}, 1, MSG_DONTWAIT));
+    note->word = 0;
+    unsigned char urgent;
+    if (note->kind == UNIX && recv(end, &urgent, 1, MSG_OOB | MSG_PEEK | MSG_DONTWAIT) == 1 && urgent == RESET_REQUEST)
+        return own(as_int(METHOD(GET(core.worker, receiver), apply_reset, integer(disown(end)))));
+    return end;
+}
