@@ -2,26 +2,90 @@
 
 from __future__ import annotations
 
+import gc
 import os
+import signal
+import subprocess
 import sys
+import traceback
 from collections.abc import Mapping, Sequence
-from typing import NoReturn
+from functools import partial
+from importlib import import_module
+from typing import IO, NoReturn
 
 from appswitch.control.paths import RunDir
+from appswitch.installation import pinning
 from appswitch.launch import confine, launcher
+from appswitch.switch.processes import close_others
 from appswitch.text.system_text import encodable
+
+#: The exit code of `appswitch run` if it fails itself.
+_EXIT_FAILURE = 125
+
+
+def run_arguments(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
+    """Return the arguments of `appswitch` that run `command`."""
+    return ["run", f"--run-dir={run_dir}", *map(encodable, [*options, "--", *command])]
 
 
 def run_command(run_dir: RunDir, options: Sequence[str], command: Sequence[str]) -> list[str]:
-    """Return the argv of this installation's `appswitch run`. Its Python ignores the part's PYTHONPATH and the like."""
-    path = [os.path.abspath(entry) for entry in sys.path if entry]
-    code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
-    compiled = launcher.installed() if " " not in sys.executable else None
-    # The compiled launcher takes the interpreter and its flags as one argument, as in a "#!" line.
-    python = [str(compiled), f"{sys.executable} -IS"] if compiled else [sys.executable, "-IS"]
-    return [*python, f"-c{code}", "run", f"--run-dir={run_dir}", *map(encodable, [*options, "--", *command])]
+    """Return the argv of this installation's `appswitch run`."""
+    return [*_own_command(), *run_arguments(run_dir, options, command)]
 
 
 def become(argv: Sequence[str], env: Mapping[str, str]) -> NoReturn:
     """Replace this process with `argv`."""
     confine.exec_program(argv[0], argv, {os.fsencode(name): os.fsencode(value) for name, value in env.items()})
+
+
+def start(
+    arguments: Sequence[str], folder: str, env: Mapping[str, str], stdin: int, output: IO[bytes]
+) -> subprocess.Popen[bytes]:
+    """Start `appswitch` with these arguments in a new session. Raises OSError.
+
+    If the installation has changed, another version or none would be executed. The child then runs the command from
+    the modules that this process has pinned, and never reaches Popen's exec.
+    """
+    return subprocess.Popen(
+        [*_own_command(), *arguments],
+        stdin=stdin,
+        stdout=output,
+        stderr=output,
+        cwd=folder,
+        env=env,
+        start_new_session=True,
+        preexec_fn=partial(_run_pinned, arguments, env) if pinning.has_changed() else None,
+    )
+
+
+def _own_command() -> list[str]:
+    """Return the argv of this installation's `appswitch`. Its Python ignores the part's PYTHONPATH and the like."""
+    path = [os.path.abspath(entry) for entry in sys.path if entry]
+    code = f"import sys; sys.path[:] = {path!a}; from appswitch.__main__ import main; sys.exit(main())"
+    compiled = launcher.installed() if " " not in sys.executable else None
+    # The compiled launcher takes the interpreter and its flags as one argument, as in a "#!" line.
+    python = [str(compiled), f"{sys.executable} -IS"] if compiled else [sys.executable, "-IS"]
+    return [*python, f"-c{code}"]
+
+
+def _run_pinned(arguments: Sequence[str], env: Mapping[str, str]) -> NoReturn:
+    """Run `appswitch` in this forked process, after resetting what an exec would have reset."""
+    code = _EXIT_FAILURE
+    try:
+        gc.freeze()  # otherwise garbage could close descriptors whose numbers have been reused
+        signal.set_wakeup_fd(-1)
+        for number in signal.valid_signals():
+            if callable(signal.getsignal(number)):
+                signal.signal(number, signal.SIG_DFL)
+        signal.signal(signal.SIGPIPE, signal.SIG_IGN)  # as in any Python; Popen has restored it
+        close_others({0, 1, 2})  # this also lets Popen return in the parent
+        # The inherited streams remember what kind of file they had.
+        sys.stdout = os.fdopen(1, "w", closefd=False)
+        sys.stderr = os.fdopen(2, "w", buffering=1, errors="backslashreplace", closefd=False)
+        confine.replace_environment(env)
+        sys.argv[1:] = arguments
+        code = import_module("appswitch.__main__").main()
+    except BaseException:
+        traceback.print_exc()
+    finally:
+        os._exit(code)

@@ -25,6 +25,8 @@ _SHELL = "/bin/sh"
 # CPython ignores these signals at startup (Python/pylifecycle.c), whatever their inherited disposition was.
 _IGNORED_BY_PYTHON = (signal.SIGPIPE, signal.SIGXFSZ)
 
+_is_environment_replaced = False
+
 
 class LaunchError(Exception):
     """The process cannot be confined. The message gives the cause and the remedy in one sentence."""
@@ -176,10 +178,18 @@ def find_program(name: str, environ: Mapping[str, str]) -> str:
     raise NotFound(f"{name}: not found on PATH")
 
 
+def replace_environment(environment: Mapping[str, str]) -> None:
+    """Make this forked process act as if it had inherited `environment`."""
+    global _is_environment_replaced
+    os.environ.clear()
+    os.environ.update(environment)
+    _is_environment_replaced = True
+
+
 def inherited_environment() -> dict[bytes, bytes]:
     """Return the environment as it was inherited, undoing any LC_CTYPE that Python has set for itself (PEP 538)."""
     environment = dict(os.environb)
-    if environment.get(b"LC_CTYPE") == b"C.UTF-8":
+    if environment.get(b"LC_CTYPE") == b"C.UTF-8" and not _is_environment_replaced:
         with suppress(OSError), open("/proc/self/environ", "rb") as file:
             _, given, rest = (b"\0" + file.read()).partition(b"\0LC_CTYPE=")
             if given:

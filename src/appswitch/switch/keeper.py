@@ -24,11 +24,12 @@ from appswitch.channel.codec import Message
 from appswitch.control import last_failure
 from appswitch.control.errors import SwitchError
 from appswitch.control.paths import RunDir
+from appswitch.installation import contents, pinning
 from appswitch.linux import allocator, control_groups
-from appswitch.switch import installation
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import STOPPING_KEY, UPGRADING_KEY, FdStore, ProcessLink, StoredItem, descriptors, drop
 from appswitch.switch.processes import Exit, fork, kill, reap, set_process_name
+from appswitch.trap import core
 
 log = logging.getLogger("appswitch.supervisor")
 
@@ -72,7 +73,8 @@ class Keeper:
 
     def _prepare(self) -> None:
         set_process_name(NAME)
-        installation.record()
+        core.unavailable_reason()  # loads the core, and compares it with its sources before those can change
+        pinning.pin(contents.SWITCH_MODULES, contents.SWITCH_DATA)
         allocator.map_large_blocks()
         gc.collect()
         gc.freeze()  # keeps the collection before each fork short

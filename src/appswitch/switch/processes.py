@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import NamedTuple
 
+from appswitch.installation import pinning
 from appswitch.linux import libc
 
 log = logging.getLogger("appswitch.supervisor")
@@ -94,6 +95,8 @@ def fork(
 
 
 def close_others(keep: set[int]) -> None:
+    """Close all descriptors but `keep` and those of the pinned installation."""
+    keep = keep | pinning.descriptors()
     for text in os.listdir("/proc/self/fd"):
         if int(text) not in keep:
             with suppress(OSError):  # the descriptor of the listing itself

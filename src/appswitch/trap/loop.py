@@ -427,7 +427,6 @@ class WorkerLoop:
 
 def reserve_files(settings: WorkerSettings) -> None:
     """Create the files that a worker maps, and reserve their disk space, before it starts. Raises OSError."""
-    core.unavailable_reason()  # load it now, so that all workers share one version whatever is installed later
     Counters(settings.counters)
     reserve(settings.pending, waiting_calls.RESERVED)
     reserve(settings.ends, INITIAL_SIZE)

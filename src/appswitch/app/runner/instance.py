@@ -12,7 +12,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, field
 
-from appswitch.app import status
+from appswitch.app import command, status
 from appswitch.app.plan import Part
 from appswitch.app.process_tree import ProcessTree
 from appswitch.app.readiness import ObservedProgram
@@ -32,7 +32,7 @@ _MAX_FINAL_READS = 256
 
 
 class PartProcess:
-    """A started process. The constructor raises OSError if it cannot be started.
+    """A started `appswitch` command with these `arguments`. The constructor raises OSError if it cannot be started.
 
     `exit_code` is set when the process exits, and is negative for a signal. Output goes to a pseudo-terminal, because
     programs buffer it otherwise. With `open_stdin`, stdin stays open: file watchers such as esbuild's exit at EOF.
@@ -42,7 +42,7 @@ class PartProcess:
     def __init__(
         self,
         loop: EventLoop,
-        argv: Sequence[str],
+        arguments: Sequence[str],
         folder: str,
         env: Mapping[str, str],
         *,
@@ -57,9 +57,7 @@ class PartProcess:
             undo.callback(os.close, self._output_fd)
             with open(writer, "wb") as output:
                 stdin = subprocess.PIPE if open_stdin else subprocess.DEVNULL
-                self._popen = subprocess.Popen(
-                    argv, stdin=stdin, stdout=output, stderr=output, cwd=folder, env=env, start_new_session=True
-                )
+                self._popen = command.start(arguments, folder, env, stdin, output)
             undo.callback(self._popen.wait)
             undo.callback(self._popen.kill)
             self._pidfd = os.pidfd_open(self._popen.pid)

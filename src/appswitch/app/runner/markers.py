@@ -9,7 +9,7 @@ import time
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field
 
-from appswitch.app.command import run_command
+from appswitch.app.command import run_arguments
 from appswitch.app.plan import MANAGED_OPTION, identity_options
 from appswitch.app.process_tree import STOP_TIMEOUT
 from appswitch.app.runner.instance import PartProcess
@@ -61,10 +61,10 @@ class Markers:
         def warn(lines: list[str]) -> None:
             self._report(key, key, f"warning: other hosts may not see the name {name}: {' '.join(lines)}")
 
-        argv = run_command(self._run_dir, [*identity_options(name, self._copy_digest), MANAGED_OPTION], _COMMAND)
+        arguments = run_arguments(self._run_dir, [*identity_options(name, self._copy_digest), MANAGED_OPTION], _COMMAND)
         try:
             self.running[name] = PartProcess(
-                self._loop, argv, "/", env, open_stdin=True, on_lines=warn, on_exit=self._on_exit
+                self._loop, arguments, "/", env, open_stdin=True, on_lines=warn, on_exit=self._on_exit
             )
         except OSError as error:
             self._failed.add(name)

@@ -14,7 +14,7 @@ from contextlib import suppress
 from functools import partial
 
 from appswitch.app import readiness, servers, status
-from appswitch.app.command import run_command
+from appswitch.app.command import run_arguments
 from appswitch.app.file.document import AUTO, ONCE, format_names
 from appswitch.app.logs import LogLine
 from appswitch.app.plan import MANAGED_OPTION, Plan
@@ -332,7 +332,7 @@ class Runner:
         try:
             instance.child = PartProcess(
                 self._loop,
-                run_command(self._run_dir, [*part.arguments(), MANAGED_OPTION], part.command),
+                run_arguments(self._run_dir, [*part.arguments(), MANAGED_OPTION], part.command),
                 part.folder,
                 self._environment_of(instance),
                 open_stdin=part.kind != ONCE,

@@ -28,6 +28,7 @@ from appswitch.app.runner.clients import CommandConnection
 from appswitch.app.runner.runner import Runner
 from appswitch.app.state import CopyRecord, StateDir
 from appswitch.control import wire
+from appswitch.installation import contents, pinning
 from appswitch.linux.acceptor import Acceptor
 from appswitch.linux.event_loop import EventLoop
 from appswitch.model import app_tags
@@ -41,6 +42,7 @@ def spawn(state: StateDir, lock: int, plan: Plan) -> socket.socket:
         state.write(CopyRecord(plan.name, plan.file))
 
         def serve() -> None:
+            pinning.pin(contents.RUN_MODULES)
             _Server(state, plan, listener, runner_end).run()
 
         def detach() -> None:

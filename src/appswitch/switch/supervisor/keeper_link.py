@@ -21,8 +21,9 @@ from typing import Any
 
 from appswitch.channel import codec, messages
 from appswitch.channel.codec import Message
+from appswitch.installation import contents, pinning
 from appswitch.linux.timers import Timer
-from appswitch.switch import installation, keeper
+from appswitch.switch import keeper
 from appswitch.switch.backoff import FORK_RETRY, RestartBackoff
 from appswitch.switch.fd_store import FdStore, ProcessLink, StoredItem, descriptors
 from appswitch.switch.loop import SupervisorLoop
@@ -180,7 +181,7 @@ class KeeperLink:
                     self._finish_upgrade(reason)
 
     def _on_ready(self) -> None:
-        if self._was_executed and installation.has_changed():
+        if self._was_executed and pinning.has_changed():
             self._kill()  # it may have loaded parts of another version
             return
         self._backoff.ready_at = time.monotonic()
@@ -212,8 +213,8 @@ class KeeperLink:
 
     def _start(self, *, may_execute: bool) -> None:
         """Start a new keeper, which inherits the stored state."""
-        if has_changed := installation.has_changed():
-            log.warning("AppSwitch has changed in %s: to load it, run `appswitch up --upgrade`", installation.PATH)
+        if has_changed := pinning.has_changed():
+            log.warning("AppSwitch has changed in %s: to load it, run `appswitch up --upgrade`", contents.PATH)
         # "control" is stored once the switch is up. Until then, the stored settings are not enough to start it.
         self._was_executed = may_execute and not has_changed and "control" in self.stored
         ours, theirs = socket.socketpair(socket.AF_UNIX, socket.SOCK_SEQPACKET | socket.SOCK_CLOEXEC)
@@ -234,5 +235,5 @@ class KeeperLink:
 
     def _run_keeper(self, link: ProcessLink) -> None:
         if self._was_executed:
-            keeper.execute(sys.executable, installation.PATH, self.stored, link)  # returns only on failure
+            keeper.execute(sys.executable, contents.PATH, self.stored, link)  # returns only on failure
         self._keeper_main(self.stored, link)

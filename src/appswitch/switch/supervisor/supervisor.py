@@ -21,6 +21,7 @@ from appswitch.channel import messages
 from appswitch.channel.codec import Message
 from appswitch.control import validation, wire
 from appswitch.control.errors import SwitchError
+from appswitch.installation import pinning
 from appswitch.switch.cleanup import remove_run_dir
 from appswitch.switch.fd_store import UPGRADING_KEY, FdStore, ProcessLink
 from appswitch.switch.loop import SupervisorLoop
@@ -358,7 +359,7 @@ class Supervisor:
             self._cluster.summary(),
             self._settings.network,
             self._settings.missing,
-            problems=(*self._keeper.problems(), *self._cluster.problems()),
+            problems=(*self._keeper.problems(), *self._cluster.problems(), *pinning.problems()),
             stopped=tuple(self._draining.stopped),
             launched=self._programs.launched,
             killed_with_tracer=tuple(self._programs.tracers.killed),

@@ -1,0 +1,73 @@
+"""Pins the installation for this process and those that it forks, and tells whether the one on disk still matches."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Collection, Iterable
+from pathlib import Path
+
+from appswitch.installation import contents, snapshot
+from appswitch.installation.importer import PinnedFinder
+
+
+class _Pin:
+    def __init__(self, module_names: Collection[str], data_patterns: Collection[str]) -> None:
+        modules = contents.find_modules(module_names)
+        data = contents.find_data(data_patterns)
+        sources = [path for path in modules.values() if path.endswith(".py")]
+        extensions = [path for path in modules.values() if not path.endswith(".py")]
+        files = snapshot.take([*sources, *data], extensions)
+        self.data = [files[path] for path in sorted(data)]
+        self.descriptors = snapshot.descriptors(files.values())
+        self.finder = PinnedFinder({name: files[path] for name, path in modules.items()}, module_names, has_changed)
+        self._files = list(files.values())
+        self._loaded = [sys.executable, *_loaded_files()]
+        self._loaded_digest = _digest(self._loaded)
+
+    def has_changed(self) -> bool:
+        return _digest(self._loaded) != self._loaded_digest or not all(file.is_in_place() for file in self._files)
+
+
+_pin: _Pin | None = None
+
+
+def pin(module_names: Collection[str], data_patterns: Collection[str] = ()) -> None:
+    """Pin the modules and the data files, given as in `contents.py`. Later calls change nothing."""
+    global _pin
+    if _pin is None:
+        _pin = _Pin(module_names, data_patterns)
+        _pin.finder.install()
+
+
+def has_changed() -> bool:
+    """Return whether executing this installation could load anything but the pinned version."""
+    return _pin is not None and _pin.has_changed()
+
+
+def descriptors() -> frozenset[int]:
+    """Return the descriptors that a forked process must leave open."""
+    return frozenset() if _pin is None else _pin.descriptors
+
+
+def read_data(directory: Path, pattern: str) -> list[bytes]:
+    """Return the contents of the matching data files, by name. They are the pinned ones, if any. Raises OSError."""
+    if _pin is None:
+        return [path.read_bytes() for path in sorted(directory.glob(pattern))]
+    return [file.read() for file in _pin.data if (path := Path(file.path)).parent == directory and path.match(pattern)]
+
+
+def problems() -> tuple[str, ...]:
+    """Report a module that one of the switch's processes could not load."""
+    if _pin is None or not (name := _pin.finder.refusals.last()):
+        return ()
+    return (f"the installation has changed, and the running version cannot load {name}: run `appswitch up --upgrade`",)
+
+
+def _loaded_files() -> list[str]:
+    specs = [getattr(module, "__spec__", None) for module in list(sys.modules.values())]
+    return [spec.origin for spec in specs if spec is not None and spec.has_location]
+
+
+def _digest(paths: Iterable[str]) -> int:
+    """Combine the files' fingerprints, which takes less memory than keeping them."""
+    return hash(tuple(map(snapshot.fingerprint, paths)))
