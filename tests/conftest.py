@@ -5,6 +5,7 @@ import gc
 import os
 import shutil
 import signal
+import socket
 import tempfile
 import zlib
 from collections.abc import Callable, Generator, Iterator
@@ -14,7 +15,7 @@ import hypothesis
 import pytest
 
 from appswitch.linux import control_groups
-from support import modes, needs
+from support import modes, needs, offline
 from support.command import command_for, python_for_everybody
 from support.modes import Mode, Person
 from support.native import Native
@@ -24,10 +25,15 @@ from support.switch import Switch, open_switches
 pytest_plugins = ["support.flaky", "support.tiers"]
 
 _HOST_FILES = ("/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/hosts")
+_WHY_ONLINE = pytest.StashKey[str]()
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the suite depend neither on how it was started nor on how fast the machine is."""
+    """Make the suite depend neither on how it was started nor on how fast the machine is, and take it offline."""
+    try:
+        offline.enter()
+    except offline.UnavailableError as error:
+        config.stash[_WHY_ONLINE] = str(error)
     if hasattr(config.option, "loadscopereorder"):
         config.option.loadscopereorder = False  # by the number of tests alone: support/tiers.py does more
     # Programs inherit ignored signals, which a shell sets for jobs in the background (`nohup`, `&`): begin anew.
@@ -130,7 +136,9 @@ def pytest_sessionfinish() -> None:
                     path.rmdir()
 
 
-def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
+def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter, config: pytest.Config) -> None:
+    if reason := config.stash.get(_WHY_ONLINE, ""):
+        terminalreporter.write_line(f"The tests could not be cut off from the network: {reason}", yellow=True)
     not_run = ", ".join(map(str, modes.impossible()))
     if not_run:
         terminalreporter.write_line(f"Not run, because they need root: modes {not_run}", yellow=True)
@@ -157,7 +165,7 @@ def _host_untouched() -> Iterator[None]:
                 texts[name] = Path(name).read_text(errors="replace")
         written = {f"{name}: {line}" for name, text in texts.items() for line in text.splitlines() if _ours(line)}
         emptied = {f"{name} is empty" for name in _HOST_FILES if not texts.get(name)}
-        return written | emptied | {name for name in os.listdir("/sys/class/net") if name.startswith("as")}
+        return written | emptied | {name for _, name in socket.if_nameindex() if name.startswith("as")}
 
     before = traces()
     yield

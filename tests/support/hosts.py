@@ -6,7 +6,6 @@ descriptor of this process or a process inside, and takes its devices with it. T
 """
 
 import contextlib
-import ctypes
 import os
 import select
 import signal
@@ -22,6 +21,7 @@ from typing import Any, TypeVar
 
 from .modes import MODES, Mode, Person
 from .needs import need
+from .offline import CLONE_NEWNET, CURRENT_NAMESPACE, system_call
 from .program import DEADLINE, Program, wait_until
 from .switch import Row, Switch, watch
 
@@ -30,9 +30,7 @@ T = TypeVar("T")
 PATIENCE = 60.0
 """Seconds for what takes gossip several of its periods, such as giving a dead host up; far more than it needs."""
 
-_CLONE_NEWNET = 0x40000000
 _SO_RCVBUFFORCE, _SOL_PACKET, _PACKET_STATISTICS, _PACKET_IGNORE_OUTGOING = 33, 263, 6, 23
-_NAMESPACE = "/proc/thread-self/ns/net"
 
 
 GOSSIP = tuple(f"meta l4proto {{ tcp, udp }} th {port} 7942" for port in ("dport", "sport"))
@@ -44,8 +42,8 @@ class Namespace:
 
     def __init__(self) -> None:
         def enter_new_one() -> int:
-            _system_call("unshare", _CLONE_NEWNET)
-            return os.open(_NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
+            system_call("unshare", CLONE_NEWNET)
+            return os.open(CURRENT_NAMESPACE, os.O_RDONLY | os.O_CLOEXEC)
 
         self._fd = _in_thread(enter_new_one)
         self.path = f"/proc/{os.getpid()}/fd/{self._fd}"
@@ -69,7 +67,7 @@ class Namespace:
         """What a function gives whose thread is in here; sockets that it makes stay in here."""
 
         def inside() -> T:
-            _system_call("setns", self._fd, _CLONE_NEWNET)
+            system_call("setns", self._fd, CLONE_NEWNET)
             return function()
 
         return _in_thread(inside)
@@ -374,12 +372,6 @@ def bridge_of_ports() -> Namespace:
     namespace.ip("link add lab0 type bridge stp_state 0 mcast_snooping 0")
     namespace.ip("link set lab0 up")
     return namespace
-
-
-def _system_call(name: str, *arguments: int) -> None:
-    if ctypes.CDLL(None, use_errno=True)[name](*arguments) != 0:
-        number = ctypes.get_errno()
-        raise OSError(number, f"{name}: {os.strerror(number)}")
 
 
 def _in_thread(function: Callable[[], T]) -> T:

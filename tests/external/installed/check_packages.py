@@ -12,6 +12,7 @@ from appswitch import __version__
 from appswitch.cli.main import COMMANDS
 from external.installed import systems
 from external.installed.systems import CHECKOUT, INSTALL, System, package
+from support.offline import host_network
 
 SETTINGS = "/etc/appswitch/appswitch.toml"
 WEB = "appswitch run --name web -- python3 -m http.server 80 >/dev/null 2>&1 &"
@@ -46,7 +47,8 @@ def test_nothing_is_missing(kind: str) -> None:
 
 
 def test_lintian_finds_no_errors() -> None:
-    subprocess.run([CHECKOUT / "tools/debian-packages.sh", "lintian"], check=True)
+    with host_network():
+        subprocess.run([CHECKOUT / "tools/debian-packages.sh", "lintian"], check=True)
     done = subprocess.run(["lintian", "--fail-on", "error", package("deb")], capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
 

@@ -25,6 +25,7 @@ from support.command import python_for_everybody
 from support.hosts import Host
 from support.modes import MODES, ORDINARY, Person
 from support.needs import RELEASES, need
+from support.offline import host_network
 from support.switch import PATH, Switch
 
 __all__ = ["follow"]
@@ -56,7 +57,8 @@ class Home:
         if not self._tool_venv.exists():
             subprocess.run([python_for_everybody(), "-m", "venv", "--without-pip", self._tool_venv], check=True)
             pip = [sys.executable, "-m", "pip", "--python", self._tool_venv / "bin/python"]
-            subprocess.run([*pip, "install", "--quiet", tool], check=True)
+            with host_network():
+                subprocess.run([*pip, "install", "--quiet", tool], check=True)
         self.path = Path(tempfile.mkdtemp(dir=public))
         self.path.chmod(0o755)
         ORDINARY.give(self.path)
@@ -84,7 +86,8 @@ class Home:
         subprocess.run(["chown", "-R", f"{ORDINARY.uid}:{ORDINARY.gid}", self.source], check=True)
 
     def install(self, what: str) -> None:
-        self(f"cd source; {documented('README.md', f'{self.tool} (tool )?install').removesuffix('.')}{what}")
+        with host_network():
+            self(f"cd source; {documented('README.md', f'{self.tool} (tool )?install').removesuffix('.')}{what}")
 
     def package(self) -> Path:
         [found] = self.command.resolve().parents[1].glob("lib/python3*/site-packages/appswitch")
@@ -179,7 +182,8 @@ def test_the_last_release_is_upgraded_in_the_same_clone(tool: str, public: Path)
         switch.up()
         switch.run(WEB, name="web")
         switch.wait_service("web")
-        home(f"cd source; git checkout -q -; {documented('docs/operating.md', f'{tool} (tool )?install')}")
+        with host_network():
+            home(f"cd source; git checkout -q -; {documented('docs/operating.md', f'{tool} (tool )?install')}")
         switch.up("--upgrade")
         status = switch.ask("status")
         assert (status["version"], status["core"]["compiled"]) == (__version__, True)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from appswitch.linux import control_groups
+from support.offline import host_network
 from support.program import wait_until
 from support.switch import PATH
 
@@ -86,15 +87,22 @@ def _download(root: Path, packages: str) -> None:
     for name in ("hosts", "resolv.conf"):
         shutil.copy(f"/etc/{name}", root / "etc")
     script = f"apt-get update -q && {INSTALL} --download-only {packages}"
-    subprocess.run(["chroot", root, "sh", "-c", script], env=os.environ | _ENVIRONMENT, check=True)
+    with host_network():
+        subprocess.run(["chroot", root, "sh", "-c", script], env=os.environ | _ENVIRONMENT, check=True)
     (root / "etc/hosts").write_text("127.0.0.1 localhost\n")
     (root / "etc/resolv.conf").write_text("nameserver 127.0.0.1\n")
+
+
+def bootstrap(root: Path, release: str) -> None:
+    """Install a minimal Debian there, unless it has one."""
+    with host_network():
+        subprocess.run([CHECKOUT / "tools/debian-root.sh", root, release], check=True)
 
 
 def bare(release: str) -> Path:
     """As debootstrap makes it. What the deb depends on is downloaded, not installed."""
     root = CHECKOUT / "build/roots" / release
-    subprocess.run([CHECKOUT / "tools/debian-root.sh", root, release], check=True)
+    bootstrap(root, release)
     _download(root, _needed())
     return root
 

@@ -1,7 +1,6 @@
 """The installer on a node with a real systemd, whose Debian has another C library than the image, and no Python."""
 
 import json
-import subprocess
 import tarfile
 from collections.abc import Iterator
 from pathlib import Path
@@ -39,7 +38,7 @@ def _root() -> Path:
     """It is kept for the next run."""
     root = systems.CHECKOUT / "build/roots/node"
     if not (root / "made").exists():
-        subprocess.run([systems.CHECKOUT / "tools/debian-root.sh", root, "trixie"], check=True)
+        systems.bootstrap(root, "trixie")
         systems._download(root, PACKAGES)
         with systems.running(root, keep=True) as made:
             made(f"{systems.INSTALL} {PACKAGES}; touch /made")

@@ -15,6 +15,7 @@ import pytest
 from support import modes
 from support.hosts import Host
 from support.needs import need
+from support.offline import host_network
 from support.program import DEADLINE
 from system.api.browser import Browser
 
@@ -32,7 +33,8 @@ def installed(name: str, files: Sequence[Path], command: Sequence[str]) -> Path:
         cache.mkdir(parents=True)
         for file in files:
             shutil.copyfile(file, cache / file.name)
-        subprocess.run(command, cwd=cache, check=True)
+        with host_network():
+            subprocess.run(command, cwd=cache, check=True)
         done.touch()
     return cache
 

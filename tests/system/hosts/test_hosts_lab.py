@@ -1,6 +1,5 @@
 """The laboratory itself: hosts that hear each other, or do not when they should not, each with a switch of its own."""
 
-import os
 import socket
 import struct
 from collections.abc import Callable
@@ -50,7 +49,7 @@ def test_hosts_reach_each_other_unless_cut_off(hosts: Callable[..., Hosts]) -> N
     # The kernel looks at its links about once a second.
     wait_until(lambda: hears(one, two), lambda: "the link to work again")
     # Nothing of it is in the namespace of the tests.
-    assert not {"lab0", "port1"} & set(os.listdir("/sys/class/net"))
+    assert not {"lab0", "port1"} & {name for _, name in socket.if_nameindex()}
 
 
 @pytest.mark.parametrize("mode", MODES[:2], ids=str)
